@@ -7,11 +7,16 @@
  * fence, a process restart, an abort, or a lost reply whose transaction may still apply.
  * CREATE has a writer, arena handoffs, a joining node and one snapshot. CLONE starts with a snapshot, and has a reader
  * and a clone. AGAIN adds a second snapshot to either, and has no faults.
+ * VOLUMES puts each new file into either of two volumes, and takes snapshots of either or of both. With CLONE, the clone
+ * is in volume 1, and its origin's file in volume 0 still has the block.
  *
  * passes: CREATE
  * passes: CREATE AGAIN
  * passes: CLONE
  * passes: CLONE AGAIN
+ * passes: CREATE VOLUMES
+ * passes: CREATE AGAIN VOLUMES
+ * passes: CLONE AGAIN VOLUMES
  * fails:  CREATE READ_WITHOUT_ACKS          the coordinator chooses R without waiting for the nodes
  * fails:  CREATE IGNORE_ENDED_EPOCHS        ... or for the in-place writes of an ended epoch
  * fails:  CREATE ACK_WITH_DIRTY_DATA        a node acknowledges before it has written back what it had accepted
@@ -33,6 +38,8 @@
  * fails:  CREATE SETTLE_WITHOUT_ACKS        the `settle` job ends before the nodes have reloaded their pins
  * fails:  CREATE WITHOUT_TAKEOVER           nobody continues the job of an ended epoch or process
  * fails:  CREATE AGAIN STALE_PINS           a node that sees one intent follow another does not load the pins
+ * fails:  CREATE VOLUMES BACKUP_FREEZES_ONE a backup stops the writes in place of only one volume
+ * fails:  CREATE FORGET_WITHHELD            a node that sees `reading` keeps only what is still published
  * fails:  CLONE RELEASE_WITHOUT_ACKS        blocks are released before the nodes have closed the snapshot
  * fails:  CLONE OPEN_ACROSS_ACK             a node finishes opening a snapshot whose removal it has acknowledged
  * fails:  CLONE CHECK_BEFORE_READ           a reader checks only before the device read
@@ -59,6 +66,7 @@
 #endif
 
 #define NOBODY 2
+#define BOTH 2               /* volumes */
 #define JOB(s) (1 << s)      /* in a set of jobs: that of snapshot s */
 #define INTENT 4
 
@@ -72,6 +80,8 @@ bool joined[2], fenced[2];
 mtype intent = kNone;
 byte created;                /* snapshots begun; the intent belongs to the last one */
 bool map_at_r;
+bit volume;                  /* of the file */
+byte target;                 /* of the intent */
 mtype record[2] = kNone, job[2] = kNone;
 bool pin[2], snapmap[2], clone_key;
 byte unacked[2];             /* by node: the jobs that were put after the revision of its `ack/` */
@@ -87,6 +97,7 @@ bool dirty;                  /* an overwrite has been accepted */
 /* A read of the intent, the pins and the map at R, which the owner has not yet applied. */
 bool got, got_pinned, got_kept;
 mtype got_hold = kNone;
+byte frozen, got_frozen;     /* the target that belongs to `hold` and `got_hold` */
 
 /* Each node's reaction to the jobs. */
 bool news[2];                /* the jobs have changed since it looked */
@@ -110,6 +121,7 @@ bool has[2], changed[2];     /* the snapshot's tree has the block; the block was
 bool old_data;               /* the dirty data was accepted before the intent */
 
 #define LAST (created - 1)
+#define covers(scope) (scope == BOTH || scope == volume)
 #define alive(n) (joined[n] && !fenced[n])
 #define acked(mask) ((!alive(0) || !(unacked[0] & mask)) && (!alive(1) || !(unacked[1] & mask)))
 #define intact(s) (!changed[s] && pin[s] == has[s])
@@ -128,13 +140,13 @@ inline put(mask) {
   seen[0] = seen[0] & ~mask; seen[1] = seen[1] & ~mask
 }
 inline put_job(s, kind) { job[s] = kind; releasing[s] = 0; ownerless[s] = false; put(JOB(s)) }
-inline end_intent() { intent = kNone; map_at_r = false; old_data = false; announce() }
+inline end_intent() { intent = kNone; map_at_r = false; target = 0; old_data = false; announce() }
 inline abort() { end_intent(); put_job(LAST, kRelease) }
 
-inline read_arena() { got = true; got_pinned = pin[0] || pin[1]; got_hold = intent; got_kept = map_at_r }
-inline forget_read() { got = false; got_pinned = false; got_hold = kNone; got_kept = false }
-inline unload() { loaded = false; pinned = false; kept = false; hold = kNone; block = kUsed; forget_read() }
-inline free_block() { file = false; block = (loaded || got -> kFreed : block) }
+inline read_arena() { got = true; got_pinned = pin[0] || pin[1]; got_hold = intent; got_kept = map_at_r; got_frozen = target }
+inline forget_read() { got = false; got_pinned = false; got_hold = kNone; got_kept = false; got_frozen = 0 }
+inline unload() { loaded = false; pinned = false; kept = false; hold = kNone; frozen = 0; block = kUsed; forget_read() }
+inline free_block() { file = false; volume = 0; block = (loaded || got -> kFreed : block) }
 inline stop_work(n) {
   phase[n] = 0; seen[n] = 0;
   if
@@ -149,8 +161,10 @@ inline stop_work(n) {
 #define may_overwrite (!pinned)
 #elif defined(OVERWRITE_PINNED)
 #define may_overwrite (hold == kNone)
+#elif defined(BACKUP_FREEZES_ONE)
+#define may_overwrite ((hold == kNone || frozen % BOTH != volume) && !pinned)
 #else
-#define may_overwrite (hold == kNone && !pinned)
+#define may_overwrite ((hold == kNone || !covers(frozen)) && !pinned)
 #endif
 
 #ifdef ALLOCATE_PINNED
@@ -165,7 +179,7 @@ inline stop_work(n) {
 proctype Arena() {
 end:
   do
-#ifdef CREATE
+#if defined(CREATE) || defined(VOLUMES)
   :: d_step { !ending && loaded && file && !dirty && !writing && !fenced[owner] -> dirty = true }
   :: d_step { dirty && loaded && may_overwrite -> dirty = false; old_data = false; writing = true }
   :: d_step { dirty && loaded && !fenced[owner] -> dirty = false; old_data = false; free_block() }
@@ -181,6 +195,9 @@ end:
 #endif
   :: d_step { !ending && loaded && block == kFree && may_allocate -> block = kAllocated; writing = true }
   :: d_step { loaded && block == kAllocated && !writing && !fenced[owner] -> block = kUsed; file = true }
+#ifdef VOLUMES
+  :: d_step { loaded && block == kAllocated && !writing && !fenced[owner] -> block = kUsed; file = true; volume = 1 }
+#endif
 #ifndef AGAIN
   :: d_step { !ending && loaded && !got && !dirty && !writing && block != kAllocated && !fenced[owner] ->
        unflushed = false; unload(); owner = NOBODY }
@@ -198,7 +215,13 @@ end:
 #ifdef STALE_PINS
        got_pinned = (loaded && got_hold != kNone -> pinned : got_pinned);
 #endif
-       loaded = true; pinned = got_pinned; hold = got_hold; kept = got_kept; forget_read();
+       /* A frozen arena does not read the map at R: what it has published or withheld includes that. */
+#ifdef FORGET_WITHHELD
+       got_kept = (hold == kFreezing && got_hold == kReading -> file : got_kept);
+#else
+       got_kept = (hold == kFreezing && got_hold == kReading -> file || block == kFreed || block == kWithheld : got_kept);
+#endif
+       loaded = true; pinned = got_pinned; hold = got_hold; frozen = got_frozen; kept = got_kept; forget_read();
        block = (block == kWithheld && hold != kFreezing -> kFree : block);
 applied: skip }
   od
@@ -277,11 +300,19 @@ inline next_step(value) {
   gave_up = false
 }
 
+#define may_begin (!ending && creating == 0 && intent == kNone && created < SNAPSHOTS)
+inline begin(scope) {
+  created++; intent = kFreezing; target = scope; put(INTENT); old_data = dirty && !fenced[owner]; creating = 1
+}
+
 proctype Coordinator() {
 end:
   do
-  :: d_step { !ending && creating == 0 && intent == kNone && created < SNAPSHOTS ->
-       created++; intent = kFreezing; put(INTENT); old_data = dirty && !fenced[owner]; creating = 1 }
+  :: d_step { may_begin -> begin(BOTH) }
+#ifdef VOLUMES
+  :: d_step { may_begin -> begin(0) }
+  :: d_step { may_begin -> begin(1) }
+#endif
   :: d_step { creating == 1 &&
 #ifndef READ_WITHOUT_ACKS
               acked(INTENT) &&
@@ -291,8 +322,8 @@ end:
 #endif
               !gave_up -> creating = 2 }
   :: d_step { creating == 2 && intent == kFreezing ->
-       intent = kReading; announce(); map_at_r = file; has[LAST] = file || cloning == 3;
-       assert(!old_data && !(file && unflushed)); next_step(3) }
+       intent = kReading; announce(); map_at_r = file; has[LAST] = (file && covers(target)) || (cloning == 3 && target != 0);
+       assert(!old_data && !(file && covers(target) && unflushed)); next_step(3) }
   /* The manifest's step goes through the commit stream, which cannot compare the intent. */
   :: d_step { creating == 3 && !gave_up -> in_stream = true; creating = 4 }
   :: d_step { in_stream -> in_stream = false; snapmap[LAST] = true }
@@ -417,7 +448,10 @@ init {
 #endif
 #ifdef CLONE
     joined[1] = true; created = 1; record[0] = kReady; has[0] = true; pin[0] = true;
-    snapmap[0] = true; token = true; pinned = true; file = false; block = kFree; run Users();
+    snapmap[0] = true; token = true; pinned = true; run Users();
+#ifndef VOLUMES
+    file = false; block = kFree;
+#endif
 #endif
     run Arena(); run Node(0); run Node(1); run Coordinator(); run Release(0)
   };

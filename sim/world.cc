@@ -89,6 +89,7 @@ World::World(rt::Runtime& runtime, const SimOptions& options)
   super_.overwrite = below(3) == 0 ? meta::Overwrite::kInPlace : meta::Overwrite::kRedirect;
   super_.incompatible_features = meta::kFeatureStamps;
   if (options_.seed % 7 != 0) super_.incompatible_features |= meta::kFeatureFullChunks;
+  if (options_.seed % 3 != 0) super_.incompatible_features |= meta::kFeatureMapRuns;
   super_.created = runtime_.wall_now();
   if (options_.seed % 5 != 1) super_.incompatible_features |= meta::kFeatureExtentRanges;
   if (options_.seed % 5 > 1) super_.incompatible_features |= meta::kFeatureChecksums;

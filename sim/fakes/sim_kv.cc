@@ -150,6 +150,7 @@ Result<R> SimKv::retry(std::function<Result<R>(SimKvServer&)> serve, Time deadli
 }
 
 Result<meta::RangeReply> SimKv::range(const meta::RangeOp& op, Revision at, Time deadline) {
+  ++ranges_;
   return retry<meta::RangeReply>([op, at](SimKvServer& s) { return s.range(op, at); }, deadline);
 }
 

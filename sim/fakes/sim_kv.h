@@ -180,6 +180,7 @@ class SimKv final : public meta::Kv {
   // The n-th transaction from now on (1 = the next) suffers `fault`, whatever the odds are.
   void fail_txn(std::uint64_t n, SimFault fault);
   std::uint64_t txns_sent() const { return txns_; }
+  std::uint64_t requests_sent() const { return txns_ + ranges_; }
 
  private:
   template <class R>
@@ -191,7 +192,7 @@ class SimKv final : public meta::Kv {
   SimKvServer& server_;
   rt::Group& group_;
   std::shared_ptr<SimKvLink> link_;
-  std::uint64_t txns_ = 0;
+  std::uint64_t txns_ = 0, ranges_ = 0;
   std::map<std::uint64_t, SimFault> planned_;  // by number of the transaction
 };
 

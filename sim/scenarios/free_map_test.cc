@@ -39,7 +39,8 @@ void apply(Cluster& c, const meta::KvOp& op) {
 
 void set_feature(Cluster& c, bool on) {
   meta::Super super = *meta::decode_super(c.etcd().range({c.keys().super()}, {})->kvs.at(0).value);
-  super.incompatible_features = meta::kKnownFeatures & ~(on ? 0 : meta::kFeatureFullChunks);
+  super.incompatible_features =
+      meta::kKnownFeatures & ~(on ? 0 : meta::kFeatureFullChunks | meta::kFeatureMapRuns);
   apply(c, meta::PutOp{c.keys().super(), meta::encode(super)});
 }
 
@@ -59,8 +60,10 @@ std::vector<meta::KeyValue> lists(Cluster& c) {
 }
 
 std::ptrdiff_t keys_of_full_chunks(Cluster& c) {
-  const std::string full = meta::encode_amap(meta::full_chunk_bits());
-  return std::ranges::count(c.etcd().dump(), full, &meta::KeyValue::value);
+  return std::ranges::count_if(c.etcd().dump(), [&](const meta::KeyValue& kv) {
+    return c.keys().parse_amap(kv.key) &&
+           meta::decode_amap(kv.value).value_or({}) == meta::full_chunk_bits();
+  });
 }
 
 int allocate(Mount& node, const std::string& path, std::uint64_t offset, std::uint64_t bytes,

@@ -5,8 +5,8 @@ target_link_libraries(etcfs_sim_volumes PUBLIC etcfs_sim_scenarios)
 etcfs_unity(etcfs_sim_volumes 20)
 
 add_executable(volume_scenario_test changes_test.cc commands_test.cc faults_test.cc overwrite_test.cc replication_test.cc
-               retention_test.cc volumes_test.cc)
+               retention_test.cc snapshot_scope_test.cc volumes_test.cc)
 target_link_libraries(volume_scenario_test PRIVATE etcfs_sim_volumes GTest::gtest_main)
-etcfs_test_group(. changes commands faults overwrite replication retention volumes)
+etcfs_test_group(. changes commands faults overwrite replication retention snapshot_scope volumes)
 etcfs_tests(volume_scenario_test 300)
 target_sources(volume_scenario_test PRIVATE owners_test.cc)

@@ -127,10 +127,17 @@ void Monitor::intent_changed(const meta::WatchEvent& event) {
   };
   // The extents of a volume that is being restored are also those of its data file.
   if (!list(keys_.jobs(meta::JobKind::kLoad)).empty()) return;
-  for (const meta::KeyValue& inode : list(cluster_.keys().all("i")))
-    add(meta::decode_inode(inode.value)->extents);
+  const VolumeId volume = meta::decode_job(event.kv.value)->volume.value_or(VolumeId{});
+  std::set<Ino> files;
+  for (const meta::KeyValue& stored : list(cluster_.keys().all("i"))) {
+    const meta::Inode inode = *meta::decode_inode(stored.value);
+    if (volume != VolumeId{} && inode.volume != volume) continue;
+    files.insert(*cluster_.keys().parse_inode(stored.key));
+    add(inode.extents);
+  }
   for (const meta::KeyValue& chunk : list(cluster_.keys().all("x")))
-    add(*meta::decode_extents(chunk.value));
+    if (files.contains(cluster_.keys().parse_extents(chunk.key)->ino))
+      add(*meta::decode_extents(chunk.value));
   require_stable(written_at_r_, "the tree at R");
 }
 

@@ -3,7 +3,7 @@
 
 #include <deque>
 
-#include "block/space/arena_pins.h"
+#include "block/space/snapshot_abort.h"
 #include "sim/fakes/sim_kv.h"
 #include "sim/scenarios/fixture.h"
 #include "sim/volumes/bed.h"

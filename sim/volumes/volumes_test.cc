@@ -2,7 +2,7 @@
 // Monitor check the bytes, the quota and the space; each test only arranges one interleaving.
 #include <fcntl.h>
 
-#include "block/space/arena_pins.h"
+#include "block/space/snapshot_abort.h"
 #include "daemon/node.h"
 #include "sim/fakes/sim_device.h"
 #include "sim/fakes/sim_kv.h"

@@ -1,12 +1,13 @@
 // How runs are found: word by word, with the count of free blocks per chunk to jump over chunks
 // that are full or empty. A search that fails learns the longest run; that stays an upper bound
-// (run_bound_) until something is given back, so a fragmented arena is not searched again and again
+// (run_bound_) until a longer run is given back, so a fragmented arena is not searched again and again
 // in vain.
 #include "block/arena.h"
 
 #include <algorithm>
 #include <bit>
 #include <cstring>
+#include <numeric>
 
 #include "base/assert.h"
 
@@ -56,6 +57,7 @@ ArenaMap::ArenaMap(DeviceRange span) : span_(span) {
   used_.resize(chunks);
   published_.resize(chunks);
   free_ = chunks * kArenaChunkBlocks;
+  contiguous_.fill(free_);
   mark_used(span.blocks, free_ - span.blocks);
   if (span.block == 0) mark_used(0, std::min(kIdentityBlocks, span.blocks));
   capacity_ = run_bound_ = free_;
@@ -72,9 +74,8 @@ Result<void> ArenaMap::load_chunk(std::uint32_t chunk, std::string_view bits) {
   }
   for (std::uint64_t w = 0; w < kChunkWords; ++w) {
     const std::uint64_t n = count(words[w]);
-    used_.set(chunk * kChunkWords + w, words[w]);
+    set_used(chunk * kChunkWords + w, used_[chunk * kChunkWords + w] | words[w]);
     published_.set(chunk * kChunkWords + w, words[w]);
-    free_ -= n;
     published_count_ += n;
   }
   run_bound_ = std::min(run_bound_, free_);
@@ -130,12 +131,26 @@ ArenaMap::Run ArenaMap::find_run(std::uint64_t from, std::uint64_t want) const {
   return best;
 }
 
+void ArenaMap::set_used(std::uint64_t word, std::uint64_t value) {
+  constexpr std::uint64_t kUnitWords = kLongRunBlocks / kWordBits;
+  const std::uint64_t before = used_[word];
+  used_.store(word, value);
+  free_ = free_ + count(before) - count(value);
+  if ((before == 0) == (value == 0)) return;
+  const auto change = [value](std::uint64_t& total, std::uint64_t blocks) {
+    total = value == 0 ? total + blocks : total - blocks;
+  };
+  change(contiguous_[0], kWordBits);
+  for (std::uint64_t other = 1; other < kUnitWords; ++other)
+    if (used_[word ^ other] != 0) return;
+  change(contiguous_[1], kLongRunBlocks);
+}
+
 void ArenaMap::mark_used(std::uint64_t at, std::uint64_t length) {
   each_word(at, length, [&](std::uint64_t w, std::uint64_t mask) {
     ETCFS_ASSERT((used_[w] & mask) == 0);  // no block is given out twice
-    used_.set(w, mask);
+    set_used(w, used_[w] | mask);
   });
-  free_ -= length;
 }
 
 DeviceRange ArenaMap::take(std::uint64_t at, std::uint64_t length) {
@@ -186,16 +201,15 @@ DeviceRange ArenaMap::take_run(std::uint64_t blocks) {
     run_bound_ = run.length;
     return {};
   }
+  if (blocks % kLargeRequestBlocks == 0) {
+    const std::uint64_t unit = std::gcd(blocks, kLongRunBlocks);
+    const std::uint64_t aligned = (run.at + unit - 1) / unit * unit;
+    if (free_run(span_.block + aligned, blocks) == blocks) run.at = aligned;
+  }
   move_cursor(run.at + blocks);
   return take(run.at, blocks);
 }
 
-DeviceRange ArenaMap::take_longest(std::uint64_t most) {
-  ETCFS_ASSERT(free_ > 0 && most > 0);
-  // A search in vain lowers the bound to what there is: the next ones end at the first.
-  for (;;)
-    if (const DeviceRange got = take_run(std::min(most, run_bound_)); got.blocks > 0) return got;
-}
 
 void ArenaMap::extend(std::uint64_t blocks) {
   const std::uint64_t had = span_.blocks;
@@ -204,11 +218,8 @@ void ArenaMap::extend(std::uint64_t blocks) {
   const std::uint64_t chunks = (blocks + kArenaChunkBlocks - 1) >> kArenaChunkShift;
   used_.resize(chunks, true);  // as what lies behind the end has always been
   published_.resize(chunks);
-  if (!unwritten_.empty()) unwritten_.resize(chunks);
-  if (has_pins()) {
-    pinned_.resize(chunks);
-    withheld_.resize(chunks);
-  }
+  for (ChunkedBits* bits : {&unwritten_, &pinned_, &held_, &withheld_})
+    if (!bits->empty()) bits->resize(chunks);
   span_.blocks = blocks;
   capacity_ += blocks - had;
   give_back({span_.block + had, blocks - had});
@@ -218,40 +229,73 @@ void ArenaMap::give_back(DeviceRange range) {
   ETCFS_ASSERT(range.block >= span_.block && range.end() <= span_.end());
   each_word(range.block - span_.block, range.blocks, [&](std::uint64_t w, std::uint64_t mask) {
     ETCFS_ASSERT((used_[w] & mask) == mask && (published_[w] & mask) == 0);
-    const std::uint64_t pinned = has_pins() ? pinned_[w] & mask : 0;
+    const std::uint64_t pinned = kept(w) & mask;
     if (pinned != 0) withheld_.set(w, pinned);
     mark_free(w, mask & ~pinned);
   });
   ETCFS_ASSERT(span_.block != 0 || range.block >= kIdentityBlocks);
+  run_bound_ = std::min(free_, std::max(run_bound_, bound_of_run_around(range)));
+}
+
+// Counts `range` as free. Looks no further than a chunk to each side.
+std::uint64_t ArenaMap::bound_of_run_around(DeviceRange range) const {
+  const std::uint64_t at = range.block - span_.block;
+  std::uint64_t before = 0;
+  while (before < std::min(at, kArenaChunkBlocks) && !used_.test(at - before - 1)) {
+    const std::uint64_t last = at - before - 1, bits = last % kWordBits + 1;
+    before += std::min<std::uint64_t>(
+        bits, std::countl_zero(used_[last / kWordBits] << (kWordBits - bits)));
+  }
+  const std::uint64_t after = free_run(range.end(), kArenaChunkBlocks);
+  return std::max(before, after) >= kArenaChunkBlocks ? free_ : before + range.blocks + after;
 }
 
 void ArenaMap::mark_free(std::uint64_t word, std::uint64_t mask) {
-  used_.clear(word, mask);
-  free_ += count(mask);
-  run_bound_ = free_;
+  set_used(word, used_[word] & ~mask);
 }
 
-void ArenaMap::pin(DeviceRange range) {
+void ArenaMap::keep(ChunkedBits& bits, DeviceRange range) {
   ETCFS_ASSERT(range.block >= span_.block && range.end() <= span_.end());
-  pinned_.resize(used_.chunks());
+  bits.resize(used_.chunks());
   withheld_.resize(used_.chunks());
   each_word(range.block - span_.block, range.blocks, [&](std::uint64_t w, std::uint64_t mask) {
-    retained_count_ += count(mask & ~pinned_[w] & ~published_[w]);
-    pinned_.set(w, mask);
-    const std::uint64_t was_free = mask & ~used_[w];
-    used_.set(w, was_free);
-    withheld_.set(w, was_free);
-    free_ -= count(was_free);
+    retained_count_ += count(mask & ~kept(w) & ~published_[w]);
+    bits.set(w, mask);
+    withheld_.set(w, mask & ~used_[w]);
+    set_used(w, used_[w] | mask);
   });
   run_bound_ = std::min(run_bound_, free_);
 }
 
-void ArenaMap::set_pins(std::span<const DeviceRange> ranges) {
-  for (std::uint64_t w = 0; w < withheld_.words(); ++w) mark_free(w, withheld_[w]);
-  pinned_ = {};
-  withheld_ = {};
+void ArenaMap::free_unkept() {
+  if (withheld_.empty()) return;
   retained_count_ = 0;
+  for (std::uint64_t w = 0; w < withheld_.words(); ++w) {
+    const std::uint64_t stays = kept(w);
+    retained_count_ += count(stays & ~published_[w]);
+    mark_free(w, withheld_[w] & ~stays);
+    withheld_.clear(w, ~stays);
+  }
+  if (pinned_.empty() && held_.empty()) withheld_ = {};
+  measure_runs();
+}
+
+void ArenaMap::set_pins(std::span<const DeviceRange> ranges) {
+  pinned_ = {};
   for (const DeviceRange range : ranges) pin(range);
+  free_unkept();
+}
+
+void ArenaMap::hold_published() {
+  held_.resize(used_.chunks());
+  withheld_.resize(used_.chunks());
+  for (std::uint64_t w = 0; w < held_.words(); ++w) held_.set(w, published_[w]);
+}
+
+void ArenaMap::drop_holds() {
+  if (held_.empty()) return;
+  held_ = {};
+  free_unkept();
 }
 
 std::uint64_t ArenaMap::uniformly_pinned(DeviceRange range) const {
@@ -267,7 +311,7 @@ void ArenaMap::publish(DeviceRange range) {
   each_word(range.block - span_.block, range.blocks, [&](std::uint64_t w, std::uint64_t mask) {
     ETCFS_ASSERT((used_[w] & mask) == mask && (published_[w] & mask) == 0);
     published_.set(w, mask);
-    if (has_pins()) retained_count_ -= count(pinned_[w] & mask);
+    retained_count_ -= count(kept(w) & mask);
   });
   published_count_ += range.blocks;
 }
@@ -277,7 +321,7 @@ std::uint64_t ArenaMap::unpublish(DeviceRange range) {
   std::uint64_t n = 0;
   each_word(range.block - span_.block, range.blocks, [&](std::uint64_t w, std::uint64_t mask) {
     n += count(published_[w] & mask);
-    if (has_pins()) retained_count_ += count(published_[w] & pinned_[w] & mask);
+    retained_count_ += count(published_[w] & kept(w) & mask);
     published_.clear(w, mask);
   });
   published_count_ -= n;

@@ -76,7 +76,7 @@ TEST(ArenaMap, UnpinningDoesNotCompleteAPendingFree) {
 
 TEST(ArenaMap, NothingBeyondTheEndIsGivenOut) {
   ArenaMap map({4 * kChunk, kChunk + 70});
-  EXPECT_EQ(map.take_longest(10 * kChunk), (DeviceRange{4 * kChunk, kChunk + 70}));
+  EXPECT_EQ(map.take_run(map.run_bound()), (DeviceRange{4 * kChunk, kChunk + 70}));
   EXPECT_EQ(map.free_blocks(), 0u);
 }
 
@@ -201,7 +201,8 @@ TEST(ArenaMap, RandomUseAgreesWithAnArray) {
         case 1: {
           const std::uint64_t best = longest();
           if (best == 0) break;
-          const DeviceRange r = map.take_longest(want);
+          DeviceRange r;
+ while (r.blocks == 0) r = map.take_run(std::min(want, map.run_bound()));
           ASSERT_EQ(r.blocks, std::min(want, best));
           got(r);
           break;

@@ -36,9 +36,6 @@ class ChunkedBits {
   void set(std::uint64_t word, std::uint64_t mask) { store(word, (*this)[word] | mask); }
   void clear(std::uint64_t word, std::uint64_t mask) { store(word, (*this)[word] & ~mask); }
 
- private:
-  using Words = std::array<std::uint64_t, kChunkWords>;
-
   void store(std::uint64_t word, std::uint64_t value) {
     const std::uint64_t before = (*this)[word];
     if (value == before) return;
@@ -49,6 +46,9 @@ class ChunkedBits {
     ones = static_cast<std::uint16_t>(ones + std::popcount(value) - std::popcount(before));
     if (ones == 0 || ones == meta::kArenaChunkBlocks) mixed.reset();
   }
+
+ private:
+  using Words = std::array<std::uint64_t, kChunkWords>;
 
   std::vector<std::unique_ptr<Words>> mixed_;  // null if the chunk's bits are all equal
   std::vector<std::uint16_t> ones_;

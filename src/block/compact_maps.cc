@@ -72,7 +72,6 @@ class MapCompactor {
 
   bool find_full_chunks(const std::vector<meta::KeyValue>& map, meta::FullChunks& list,
                         std::vector<std::string>& redundant) const {
-    const std::string full = meta::encode_amap(meta::full_chunk_bits());
     for (const meta::KeyValue& stored : map) {
       const auto key = keys_.parse_amap(stored.key);
       if (!key) return false;
@@ -80,7 +79,8 @@ class MapCompactor {
         const auto listed = meta::decode_full_chunks(stored.value);
         if (!listed) return false;
         list |= *listed;
-      } else if (key->chunk < list.size() && stored.value == full) {
+      } else if (key->chunk < list.size() &&
+                 meta::decode_amap(stored.value).value_or({}) == meta::full_chunk_bits()) {
         list.set(key->chunk);
         redundant.push_back(stored.key);
       }

@@ -213,8 +213,8 @@ TEST(Growth, ANodeLooksAtTheDeviceAgainBeforeItReportsNoSpace) {
     b.device.most = before * kBlockBytes;
     bed.disk.grow(after * kBlockBytes);
     while (b.space.fs_blocks() < after) rt::sleep_for(1ms);
-    b.device.most = UINT64_MAX;
     EXPECT_FALSE(*b.space.cluster_has_free(after - 1));
+    b.device.most = UINT64_MAX;
     ASSERT_TRUE(b.space.commit_pending_frees());
     EXPECT_TRUE(*b.space.cluster_has_free(after - 1));
   });

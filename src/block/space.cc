@@ -12,6 +12,9 @@
 #include "block/space/arena_releaser.h"
 #include "block/space/evacuation.h"
 #include "block/space/pin_keeper.h"
+#include "block/space/snapshot_abort.h"
+#include "block/space/run_supplier.h"
+#include "block/space/summary_watch.h"
 #include "block/space/space_requester.h"
 #include "block/space/watch_throttle.h"
 #include "meta/recovering_watch.h"
@@ -26,6 +29,7 @@ struct Space::Impl {
       : session(kv, keys, guard, stream), geometry(std::move(super)) {}
   ~Impl() {
     if (group) group->kill();
+    if (watcher) watcher->kill();
   }
 
   void background();
@@ -33,8 +37,10 @@ struct Space::Impl {
   Result<void> recover_watch();
   void dispatch(const meta::WatchBatch& batch);
   void merge_freed();
-  void wake_if_low() {
+  Result<void> reserve(std::uint64_t blocks, std::uint64_t headroom, SpaceRequester::From from);
+  void note_request(std::uint64_t blocks) {
     if (allocator.running_low()) wakeup.signal();
+    runs.note_request(blocks);
   }
 
   SpaceSession session;
@@ -43,6 +49,7 @@ struct Space::Impl {
   LocalWriter writer;
   BlockAllocator allocator{geometry};
   ArenaDirectory directory{session, geometry, allocator};
+  SummaryWatch summaries{session, directory};
   FreeMapStore maps{session, wakeup, geometry, allocator, directory};
   DeferredFree frees{session, wakeup, geometry, allocator, maps};
   FreedInbox inbox{session, geometry, allocator, maps, frees};
@@ -50,7 +57,8 @@ struct Space::Impl {
   ArenaOwnership ownership{session, wakeup, geometry, allocator, directory, maps, inbox, queue};
   SpaceRequester requester{session, wakeup, geometry,  allocator, directory,
                            inbox,   queue,  ownership, writer};
-  ArenaFollower follower{session, geometry, queue, requester};
+  ArenaFollower follower{session, geometry, queue, ownership, requester};
+  RunSupplier runs{wakeup, geometry, allocator, directory, queue, ownership};
   Discarder discarder{session, geometry, allocator};
   ArenaReleaser releaser{session, wakeup, geometry,  allocator, directory, frees,
                          inbox,   queue,  ownership, writer,    discarder};
@@ -58,11 +66,11 @@ struct Space::Impl {
   PinKeeper pins{session, geometry, allocator, directory, maps, ownership};
 
   std::function<bool()> read_only = [] { return false; };
-  InPlace in_place = InPlace::kAllowed;
+  std::map<VolumeId, InPlace> restricted;
   bool restoring = false;  // the previous process's reservations are unknown: release no arena
   bool continues_epoch = false;
   Time growth_seen_by{};  // unless this host has not rescanned the device
-  std::optional<rt::Group> group;
+  std::optional<rt::Group> group, watcher;
   WatchThrottle throttle;
   Revision delivered;            // by the watch
   std::optional<Time> watch_at;  // the end of its pause
@@ -91,6 +99,8 @@ void Space::Impl::background() {
     if (!restoring) releaser.serve_request();
     ownership.claim_unmerged();
     ownership.claim_to_watermark();
+    runs.supply();
+    if (!restoring) releaser.release_inherited();
     if (maps.needs_compaction()) {
       const auto locked = ownership.lock();
       maps.compact();
@@ -104,7 +114,7 @@ void Space::Impl::background() {
     const auto locked = ownership.lock();
     (void)discarder.discard_due(
         [this] { return requester.awaited_blocks() > 0 || queue.head() || !session.usable(); });
-    releaser.release_idle(requester.awaited_blocks());
+    releaser.release_idle(requester.awaited_blocks(), [this](const OwnedArena& arena) { return runs.needs(arena); });
   }
 }
 
@@ -139,7 +149,7 @@ void Space::Impl::dispatch(const meta::WatchBatch& batch) {
     if (!freed) throttle.note_shortage(rt::now());
   }
   delivered = batch.revision;
-  if (!batch.events.empty()) throttle.note_freed(rt::now());
+  if (!batch.events.empty()) throttle.note_batch(rt::now());
   if (any || throttle.is_busy(rt::now())) wakeup.signal();
 }
 
@@ -194,6 +204,7 @@ Result<void> Space::start(std::span<const Epoch> proven_dead) {
   s.wakeup.signal();  // claims the first arena
   s.group->spawn([&s] { s.background(); });
   s.group->spawn([&s] { s.follower.run(); });
+  s.watcher.emplace(rt::Runtime::current(), "summaries").spawn([&s] { s.summaries.run(); });
   return {};
 }
 
@@ -212,6 +223,8 @@ void Space::give_back() {
   s.merge_freed();
   s.session.stop();
   s.wakeup.signal();
+  if (s.watcher) s.watcher->kill();
+  s.summaries.stop();
   s.follower.session_stopped();
   if (s.group) s.group->wait();  // its fibers append steps, and the caller stops the stream next
   s.queue.erase_own_keys();
@@ -223,27 +236,28 @@ void Space::give_back() {
 
 // --- Reservations
 
-Result<void> Space::reserve(std::uint64_t blocks) {
-  Impl& s = *impl_;
-  if (s.geometry.wrong_device()) return Reason::kWrongDevice;
-  if (!s.allocator.try_reserve(blocks))
-    return s.requester.reserve(blocks, SpaceRequester::From::kAnyNode);
-  s.wake_if_low();
-  return {};
+Result<void> Space::Impl::reserve(std::uint64_t blocks, std::uint64_t headroom, SpaceRequester::From from) {
+  while (true) {
+    if (geometry.wrong_device()) return Reason::kWrongDevice;
+    if (!allocator.try_reserve(blocks + headroom)) ETCFS_CHECK(requester.reserve(blocks + headroom, from));
+    allocator.unreserve(headroom);
+    note_request(blocks);
+    if (blocks >= kLargeRequestBlocks) runs.await_runs();
+    if (allocator.has_spare(0)) return {};
+    allocator.unreserve(blocks);  // a quarantine has taken them meanwhile
+  }
 }
 
+Result<void> Space::reserve(std::uint64_t blocks) {
+  return impl_->reserve(blocks, 0, SpaceRequester::From::kAnyNode);
+}
 Result<void> Space::reserve_without_asking(std::uint64_t blocks, std::uint64_t headroom) {
-  Impl& s = *impl_;
-  if (s.geometry.wrong_device()) return Reason::kWrongDevice;
-  if (!s.allocator.try_reserve(blocks + headroom))
-    ETCFS_CHECK(s.requester.reserve(blocks + headroom, SpaceRequester::From::kUnownedArenas));
-  s.allocator.unreserve(headroom);
-  s.wake_if_low();
-  return {};
+  return impl_->reserve(blocks, headroom, SpaceRequester::From::kUnownedArenas);
 }
 
 bool Space::reserve_spare(std::uint64_t blocks) {
   BlockAllocator& allocator = impl_->allocator;
+  impl_->runs.note_request(blocks);
   return !impl_->geometry.wrong_device() && allocator.has_spare(spare_headroom() + blocks) &&
          allocator.try_reserve(blocks);
 }
@@ -269,7 +283,7 @@ Space::PendingFree::~PendingFree() { space_.impl_->writer.end_deletion(); }
 
 std::vector<DeviceRange> Space::allocate(std::uint64_t blocks, std::uint64_t near) {
   std::vector<DeviceRange> ranges = impl_->allocator.allocate(blocks, near);
-  impl_->wake_if_low();
+  impl_->note_request(blocks);
   return ranges;
 }
 
@@ -322,6 +336,7 @@ void Space::resize(std::uint64_t fs_blocks, std::uint64_t device_blocks) {
 
 void Space::set_features(std::uint64_t features) {
   features_ = features;
+  impl_->maps.set_features(features);
   if (features & meta::kFeatureFullChunks) impl_->maps.start_listing();
 }
 
@@ -332,8 +347,15 @@ Result<bool> Space::take_over(std::span<const DeviceRange> ranges) {
 Result<void> Space::request_arenas(std::span<const DeviceRange> ranges) {
   return impl_->requester.request_arenas(ranges);
 }
-void Space::want_arenas(std::span<const DeviceRange> ranges) {
-  if (!impl_->restoring) impl_->follower.want(ranges);
+void Space::want_arenas(std::span<const DeviceRange> ranges, Want how) {
+  if (!impl_->restoring) return impl_->follower.want(ranges, how);
+  (void)impl_->ownership.claim_inherited(ranges);  // the data may have no reservation
+}
+Result<std::set<std::pair<NodeName, Epoch>>> Space::arena_owners() {
+  ETCFS_CHECK(impl_->directory.refresh());
+  std::set<ArenaDirectory::Owner> owners;
+  for (const auto& [owner, holdings] : impl_->directory.owners()) owners.insert(owner);
+  return owners;
 }
 bool Space::handing_over() const { return impl_->releaser.handing_over(); }
 Result<std::uint64_t> Space::trim() { return impl_->releaser.trim(); }
@@ -372,23 +394,38 @@ DeviceRange Space::emptied_part(DeviceRange range) const {
 
 // --- Snapshots
 
-void Space::set_in_place(InPlace state) { impl_->in_place = state; }
-Space::InPlace Space::in_place() const { return impl_->in_place; }
+void Space::restrict_in_place(VolumeId volume, InPlace state) {
+  InPlace& current = impl_->restricted[volume];
+  current = std::max(current, state);
+}
+void Space::allow_in_place(std::optional<VolumeId> except) {
+  std::erase_if(impl_->restricted, [except](const auto& item) { return item.first != except; });
+}
+Space::InPlace Space::in_place() const {
+  InPlace strictest = InPlace::kAllowed;
+  for (const auto& [volume, state] : impl_->restricted) strictest = std::max(strictest, state);
+  return strictest;
+}
 bool Space::restoring() const { return impl_->restoring; }
 bool Space::resuming() const { return impl_->restoring && impl_->continues_epoch; }
 
-bool Space::snapshot_protects(DeviceRange& range, bool buffered) const {
+bool Space::snapshot_protects(DeviceRange& range, bool buffered, VolumeId volume) const {
   const Impl& s = *impl_;
-  if (buffered ? s.in_place == InPlace::kFrozen : s.in_place != InPlace::kAllowed) return true;
+  const auto covers = [volume](VolumeId scope) { return scope == VolumeId{} || scope == volume; };
+  for (const auto& [scope, state] : s.restricted)
+    if (covers(scope) && state >= (buffered ? InPlace::kFrozen : InPlace::kEnding)) return true;
   const OwnedArena& arena = *s.allocator.find(s.geometry.arena_of(range.block));
-  if (arena.withholds) return true;  // it was loaded before the snapshot had pins
+  if (arena.lacks_pins_of && covers(*arena.lacks_pins_of)) return true;
   range.blocks = arena.map.uniformly_pinned(range);
   return arena.map.is_pinned(range.block);
 }
 
-void Space::withhold_frees() { impl_->pins.withhold_frees(); }
-Result<void> Space::reload_pins(bool only_added) { return impl_->pins.reload(only_added); }
-Result<void> Space::recount_retained(Revision since) { return impl_->pins.recount_unowned(since); }
+void Space::withhold_frees(bool revision_known) { impl_->pins.withhold_frees(revision_known); }
+Result<void> Space::stop_withholding() { return impl_->pins.stop_withholding(); }
+Result<void> Space::reload_pins(const PinChange& change) { return impl_->pins.reload(change); }
+Result<void> Space::recount_retained(Revision since, const std::optional<std::set<ArenaNo>>& arenas) {
+  return impl_->pins.recount_unowned(since, arenas);
+}
 Result<bool> Space::any_pinned(std::span<const DeviceRange> ranges) {
   return impl_->pins.any_pinned(ranges);
 }
@@ -405,9 +442,10 @@ Result<bool> Space::end_snapshot(std::uint64_t growth, const std::function<bool(
 
 // --- Counts
 
-Result<SpaceTotals> Space::totals() { return impl_->directory.totals(); }
+Result<SpaceTotals> Space::totals() { return impl_->summaries.totals(); }
 Result<SpaceTotals> Space::cached_totals() const { return impl_->directory.cached_totals(); }
 Result<bool> Space::cluster_has_free(std::uint64_t blocks) {
+  if (impl_->geometry.visible_blocks() == fs_blocks() && impl_->summaries.shows_plenty(blocks)) return true;
   return impl_->directory.cluster_has_free(blocks);
 }
 bool Space::pieces_scarce(std::uint64_t one_in) const {

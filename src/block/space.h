@@ -11,6 +11,8 @@
 #include <functional>
 #include <map>
 #include <memory>
+#include <optional>
+#include <set>
 #include <span>
 #include <vector>
 
@@ -32,6 +34,11 @@ struct SpaceTotals {
   std::uint64_t free_blocks = 0;       // all arenas, less this node's reservations
   std::uint64_t available_blocks = 0;  // for new data: less the reserve and quarantined arenas
   std::uint64_t retained_blocks = 0;   // that only snapshots and clones keep; an estimate
+};
+
+struct PinChange {
+  std::optional<std::set<ArenaNo>> arenas;  // absent: any
+  std::optional<SnapshotId> created;        // absent: pins may have been removed too
 };
 
 class Space {
@@ -96,8 +103,15 @@ class Space {
   Result<bool> take_over(std::span<const DeviceRange> ranges);
   // Like take_over(), but also asks live owners to release these arenas. Blocks.
   Result<void> request_arenas(std::span<const DeviceRange> ranges);
-  // Like request_arenas(), but in the background and at a limited rate. Does not block.
-  void want_arenas(std::span<const DeviceRange> ranges);
+  // Like take_over(), but in the background and at a limited rate.
+  struct Want {
+    bool asks_owner = true;
+    bool waits = false;            // a limited time, for arenas without an owner
+    bool waits_for_owner = false;  // for the others too, unless they are contended
+  };
+  void want_arenas(std::span<const DeviceRange> ranges, Want how);
+  // The epochs that own arenas, with or without this one. Blocks.
+  Result<std::set<std::pair<NodeName, Epoch>>> arena_owners();
 
   // How many free blocks new data must leave. Zero until restored(): that data was admitted before.
   std::uint64_t overwrite_reserve() const;
@@ -177,21 +191,26 @@ class Space {
     kEnding,  // new data must reserve space, but what has been accepted may still be written
     kFrozen,
   };
-  void set_in_place(InPlace state);
-  InPlace in_place() const;
+  void restrict_in_place(VolumeId volume, InPlace state);  // never relaxes it; volume 0 means all
+  void allow_in_place(std::optional<VolumeId> except);
+  InPlace in_place() const;  // the strictest of any volume
   // Shortens a range within one owned arena to its leading blocks that are alike, and returns
   // whether a snapshot forbids to write them in place. `buffered`: the data has been accepted
   // earlier.
-  bool snapshot_protects(DeviceRange& range, bool buffered) const;
+  bool snapshot_protects(DeviceRange& range, bool buffered, VolumeId volume) const;
   bool restoring() const;  // until restored()
   bool resuming() const;   // restoring the data of this epoch's previous process
 
   // These functions block.
-  void withhold_frees();  // until reload_pins() finds that the snapshot has its revision
-  // `only_added`: no snapshot has been released since the last call, which makes this one cheap.
-  Result<void> reload_pins(bool only_added = false);
-  // Corrects the summaries of the arenas without a live owner that have changed after `since`.
-  Result<void> recount_retained(Revision since);
+  // Keeps every block that the snapshot under creation may need from being reused. Call it before
+  // the snapshot's revision is chosen, and again afterwards.
+  void withhold_frees(bool revision_known);
+  // Also reads the arenas again that were loaded during the creation of a snapshot.
+  Result<void> reload_pins(const PinChange& change = {});
+  Result<void> stop_withholding();  // after reload_pins() for the end of the creation
+  // Corrects the summaries of the arenas without a live owner that have changed after `since`, and
+  // are among `arenas` if that is present.
+  Result<void> recount_retained(Revision since, const std::optional<std::set<ArenaNo>>& arenas = {});
   Result<bool> any_pinned(std::span<const DeviceRange> ranges);  // in any node's arenas
   // For a write that lacks space while a snapshot is being created, and fills `growth` blocks of
   // holes. An overwrite aborts the snapshot at once, and growth first waits a while for its end.

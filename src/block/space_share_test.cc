@@ -46,7 +46,7 @@ TEST(SpaceShare, ANodeLeavesWhileItRequestsAnArena) {
       const auto file = a.take(10);
       a.create(1, file);
       ASSERT_TRUE(a.stream.sync());
-      b.space.want_arenas(file);
+      b.space.want_arenas(file, {});
       rt::sleep_for(delay);
       b.space.give_back();
       b.stream.stop();
@@ -210,6 +210,7 @@ TEST(SpaceShare, ThreeNodesUseTheDeviceToTheLastBlock) {
       w.check();
       for (auto& [file, ranges] : files) nodes[file % 3]->remove(file, ranges);
       for (auto& node : nodes) ASSERT_TRUE(node->stream.sync());
+      nodes[0]->kv.set_options({});  // after a lost read, totals() answers from its cache
       rt::sleep_for(10s);
       EXPECT_EQ(w.freed_keys(), 0u);
       EXPECT_EQ(nodes[0]->space.totals()->free_blocks, w.super.device_blocks - 1);

@@ -282,9 +282,9 @@ TEST(Space, ADamagedFreedKeyCausesNoEndlessClaims) {
     for (ArenaNo n{0}; n.v < 64; ++n.v) step.put(kKeys.freed(n, "x"), "\xff");
     a.stream.append(std::move(step));
     rt::sleep_for(100s);
-    const std::uint64_t sent = a.kv.txns_sent();
+    const Revision before = w.server.revision();
     rt::sleep_for(100s);
-    EXPECT_EQ(a.kv.txns_sent(), sent);
+    EXPECT_EQ(w.server.revision(), before);
   });
 }
 

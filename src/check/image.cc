@@ -131,6 +131,7 @@ bool add_holder(Image& image, const meta::KeyValue& kv) {
 void add_map(Image& image, const meta::KeyValue& kv, meta::Keys::AmapKey key) {
   if (key.chunk != meta::kFullChunkList)
     return decoded(image, kv, meta::decode_amap(kv.value), [&](std::string bits) {
+      if (meta::has_runs(kv.value)) image.features_used |= meta::kFeatureMapRuns;
       image.maps[key.arena].try_emplace(key.chunk, std::move(bits));
     });
   decoded(image, kv, meta::decode_full_chunks(kv.value), [&](const meta::FullChunks& list) {

@@ -196,6 +196,8 @@ class SpaceCheck {
   void check_places() {
     if ((image_.features_used & ~super_.incompatible_features & meta::kFeatureFullChunks) != 0)
       report(Code::kFeatureMissing, keys_.super(), "the free map needs the feature 'full-chunks'");
+    if ((image_.features_used & ~super_.incompatible_features & meta::kFeatureMapRuns) != 0)
+      report(Code::kFeatureMissing, keys_.super(), "the free map needs the feature 'map-runs'");
     for (const auto& [n, chunks] : image_.maps)
       for (const auto& [chunk, bits] : chunks)
         if (n.v >= arenas_ || std::uint64_t{chunk} * kArenaChunkBlocks >= super_.arena_blocks)

@@ -319,7 +319,7 @@ struct Node::Impl {
     ETCFS_CHECK(locks->start());
     ETCFS_CHECK(fs->start());
     if (generation != 0) ETCFS_CHECK(fs->restore(config.predecessor->fs));
-    dead_space.emplace(kv, keys, *membership);
+    dead_space.emplace(kv, keys, *membership, *space);
     fencing->start();
     ETCFS_CHECK(rejoin());
     space->restored();

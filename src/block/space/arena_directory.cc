@@ -17,32 +17,128 @@ constexpr std::int64_t kCountPageKeys = 500;
 }  // namespace
 
 Result<void> ArenaDirectory::refresh() {
-  const Time now = rt::now();
-  ETCFS_TRY(const meta::RangeReply summaries, session_.read(all_summaries()));
-  apply(summaries, now);
+  while (true) {
+    const Result<Revision> read = read_changes(Patience::kUnlimited);
+    if (read) return {};
+    if (read.error() != Reason::kCompacted) return read.error();
+  }
+}
+
+Result<void> ArenaDirectory::refresh(std::set<ArenaNo> arenas) {
+  std::erase_if(arenas, [this](ArenaNo n) { return !geometry_.exists(n); });
+  while (!arenas.empty()) {
+    const std::vector<ArenaNo> batch = take_batch(arenas, session_.batch_size());
+    std::vector<meta::RangeOp> ops;
+    ops.reserve(batch.size());
+    for (const ArenaNo n : batch) ops.push_back({session_.keys().arena(n)});
+    ETCFS_TRY(const auto replies, session_.read_each(ops));
+    for (std::size_t i = 0; i < batch.size(); ++i) apply(batch[i], replies[i]);
+  }
   return {};
 }
 
-void ArenaDirectory::apply(const meta::RangeReply& summaries, Time requested_at) {
-  if (summaries.revision < revision_) return;  // a later read has returned first
-  revision_ = summaries.revision;
-  std::fill(records_.begin(), records_.end(), Record{});
-  for (const meta::KeyValue& stored : summaries.kvs) {
-    const auto n = session_.keys().parse_arena(stored.key);
-    if (!n || !geometry_.exists(*n)) continue;  // this node has not seen the device grow yet
-    if (Result<meta::Arena> summary = meta::decode_arena(stored.value)) {
-      update(*n, {std::move(*summary), stored.mod_revision});
-    } else {
-      report_damage(*n, "the summary does not decode");
-      update(*n, {{"?", {}, geometry_.arena_blocks()}, stored.mod_revision});
-    }
+// No node deletes a summary, so the keys that were put are all changes.
+Result<Revision> ArenaDirectory::read_changes(Patience patience,
+                                              std::vector<std::uint64_t>* unavailable) {
+  const Time now = rt::now();
+  SummaryScan scan{.since = loaded() ? Revision{revision_.v + 1} : Revision{}};
+  scan.read = [&](const meta::RangeOp& op, Revision at) {
+    return patience == Patience::kBrief ? session_.kv().range(op, at, now + kTotalsTimeout)
+                                        : session_.read(op, at);
+  };
+  scan.visit = [&](ArenaNo n, const meta::KeyValue& stored) {
+    apply(n, stored);
+    if (unavailable && n.v < unavailable->size())
+      (*unavailable)[n.v] = meta::decode_arena(stored.value).value_or({}).unavailable_blocks();
+  };
+  ETCFS_TRY(const Revision at, scan_summaries(session_.keys(), scan));
+  revision_ = std::max(revision_, at);
+  refreshed_at_ = std::max(refreshed_at_, now);
+  return at;
+}
+
+void ArenaDirectory::apply(ArenaNo n, const meta::KeyValue& stored) {
+  if (!geometry_.exists(n)) {
+    if (beyond_end_[n].mod_revision < stored.mod_revision) beyond_end_[n] = stored;
+    return;
   }
-  loaded_ = true;
-  refreshed_at_ = requested_at;
+  if (stored.mod_revision <= record(n).modified) return;
+  Result<meta::Arena> summary = meta::decode_arena(stored.value);
+  if (!summary) {
+    report_damage(n, "the summary does not decode");
+    summary = meta::Arena{"?", {}, geometry_.arena_blocks()};
+  }
+  replace(n, {*summary, stored.mod_revision, summary->unavailable_blocks(), record(n).loaded});
+}
+
+void ArenaDirectory::apply(ArenaNo n, const meta::RangeReply& reply) {
+  if (!reply.kvs.empty()) {
+    apply(n, reply.kvs[0]);
+  } else if (record(n).modified <= reply.revision) {
+    replace(n, {.loaded = record(n).loaded});
+  }
+}
+
+void ArenaDirectory::apply(const meta::WatchBatch& batch) {
+  for (const meta::WatchEvent& event : batch.events) {
+    const auto n = session_.keys().parse_arena(event.kv.key);
+    if (n && event.type == meta::WatchEvent::Type::kPut) apply(*n, event.kv);
+  }
+  revision_ = std::max(revision_, batch.revision);
+}
+
+void ArenaDirectory::set_loaded(ArenaNo n) {
+  Record changed = record(n);
+  changed.loaded = true;
+  replace(n, std::move(changed));
+}
+
+void ArenaDirectory::set_unowned(ArenaNo n, const meta::Arena& counts) {
+  Record changed = record(n);
+  changed.summary = {{}, {}, counts.used_blocks, counts.retained_blocks};
+  changed.loaded = false;
+  replace(n, std::move(changed));
+}
+
+void ArenaDirectory::follow_growth() {
+  ArenaNo n{0};
+  if (!records_.empty()) {  // the last arena may grow
+    n.v = counted_.arena_count() - 1;
+    tally(n, false);
+  }
+  counted_ = geometry_;
+  records_.resize(geometry_.arena_count());
+  for (; n.v < records_.size(); ++n.v) tally(n, true);
+  for (const auto& [number, stored] : std::exchange(beyond_end_, {})) apply(number, stored);
+}
+
+void ArenaDirectory::replace(ArenaNo n, Record record) {
+  tally(n, false);
+  records_[n.v] = std::move(record);
+  tally(n, true);
+}
+
+void ArenaDirectory::tally(ArenaNo n, bool add) {
+  const auto change = [add](std::uint64_t& sum, std::uint64_t amount) {
+    sum = add ? sum + amount : sum - amount;
+  };
+  const meta::Arena& summary = record(n).summary;
+  change(retained_, summary.retained_blocks);
+  if (record(n).modified != Revision{}) change(stored_records_, 1);
+  if (record(n).loaded) return;
+  change(free_, free_blocks(n));
+  if (summary.owner.empty()) {
+    if (summary.unavailable_blocks() == 0) change(empty_, 1);
+    return;
+  }
+  const auto owner = owners_.try_emplace({summary.owner, summary.owner_epoch}).first;
+  change(owner->second.arenas, 1);
+  change(owner->second.free_blocks, free_blocks(n));
+  if (owner->second.arenas == 0) owners_.erase(owner);
 }
 
 std::uint64_t ArenaDirectory::free_blocks(ArenaNo n) const {
-  const std::uint64_t capacity = geometry_.capacity(n);
+  const std::uint64_t capacity = counted_.capacity(n);
   return capacity - std::min(capacity, record(n).summary.unavailable_blocks());
 }
 
@@ -62,25 +158,24 @@ void ArenaDirectory::report_damage(ArenaNo n, std::string_view problem) {
 Result<SpaceTotals> ArenaDirectory::totals() {
   rt::assert_in_fiber();
   const Time now = rt::now();
-  if (!loaded_ || std::max(refreshed_at_, totals_requested_at_) + kMaxTotalsAge < now) {
+  if (!loaded() || std::max(refreshed_at_, totals_requested_at_) + kMaxTotalsAge < now) {
     totals_requested_at_ = now;  // concurrent callers use the cached summaries
-    const auto summaries = session_.kv().range(all_summaries(), {}, now + kTotalsTimeout);
-    if (summaries) apply(*summaries, now);
-    if (!loaded_) return summaries.error();
+    const Result<Revision> read = read_changes(Patience::kBrief);
+    if (!loaded()) return read.error();
   }
   return cached_totals();
 }
 
 Result<SpaceTotals> ArenaDirectory::cached_totals() const {
-  if (!loaded_) return Reason::kUnavailable;
-  std::uint64_t free = 0, withheld = overwrite_reserve_blocks(geometry_.fs_blocks());
-  for (ArenaNo n{0}; n.v < records_.size(); ++n.v) {
-    const OwnedArena* own = allocator_.find(n);
-    const std::uint64_t blocks = own ? own->unused() : free_blocks(n);
-    free += blocks;
-    if (own ? own->damaged : awaits_fencing(record(n).summary) || damaged_.contains(n))
-      withheld += blocks;
-  }
+  if (!loaded()) return Reason::kUnavailable;
+  std::uint64_t free = free_ + allocator_.unused_blocks();
+  std::uint64_t withheld = overwrite_reserve_blocks(geometry_.fs_blocks());
+  for (const auto& [owner, holdings] : owners_)
+    if (awaits_fencing({owner.first, owner.second})) withheld += holdings.free_blocks;
+  for (const ArenaNo n : damaged_)
+    if (!record(n).loaded && !awaits_fencing(record(n).summary)) withheld += free_blocks(n);
+  for (const ArenaNo n : allocator_.closed())
+    if (const OwnedArena& own = *allocator_.find(n); own.damaged) withheld += own.unused();
   free -= std::min(free, allocator_.reserved_blocks());
   return SpaceTotals{.total_blocks = geometry_.fs_blocks() - kIdentityBlocks,
                      .free_blocks = free,
@@ -88,54 +183,35 @@ Result<SpaceTotals> ArenaDirectory::cached_totals() const {
                      .retained_blocks = retained_blocks()};
 }
 
-std::uint64_t ArenaDirectory::retained_blocks() const {
-  std::uint64_t blocks = 0;
-  for (const Record& record : records_) blocks += record.summary.retained_blocks;
-  return blocks;
-}
-
-std::uint64_t ArenaDirectory::empty_arenas() const {
-  std::uint64_t empty = 0;
-  for (ArenaNo n{0}; n.v < records_.size(); ++n.v) {
-    const OwnedArena* own = allocator_.find(n);
-    const meta::Arena& summary = record(n).summary;
-    if (own ? own->map.wholly_free() : summary.owner.empty() && summary.unavailable_blocks() == 0)
-      ++empty;
-  }
-  return empty;
-}
-
 // An overwrite takes and frees its blocks in one step, so it never changes a count that is made at
 // a single revision.
 Result<bool> ArenaDirectory::cluster_has_free(std::uint64_t blocks) {
   while (true) {
-    const Time now = rt::now();
-    ETCFS_TRY(const meta::RangeReply summaries, session_.read(all_summaries()));
-    apply(summaries, now);
-    FreeCount count = count_summaries(summaries);
-    const Result<void> counted = count_freed(summaries.revision, blocks, count);
+    // A copy, because newer records may arrive before the reply.
+    std::vector<std::uint64_t> unavailable(records_.size());
+    std::ranges::transform(records_, unavailable.begin(), &Record::stored_unavailable);
+    const Result<Revision> at = read_changes(Patience::kUnlimited, &unavailable);
+    if (at ? unavailable.size() != records_.size() : at.error() == Reason::kCompacted) continue;
+    ETCFS_CHECK(at);
+    FreeCount count = count_summaries(unavailable);
+    const Result<void> counted = count_freed(*at, blocks, count);
     if (counted) return count.blocks >= blocks;
     if (counted.error() != Reason::kCompacted) return counted.error();
   }
 }
 
-ArenaDirectory::FreeCount ArenaDirectory::count_summaries(const meta::RangeReply& summaries) const {
-  std::vector<meta::Arena> arenas(records_.size());
-  for (const meta::KeyValue& stored : summaries.kvs) {
-    const auto n = session_.keys().parse_arena(stored.key);
-    auto summary = meta::decode_arena(stored.value);
-    if (n && n->v < arenas.size() && summary) arenas[n->v] = std::move(*summary);
-  }
+ArenaDirectory::FreeCount ArenaDirectory::count_summaries(
+    std::span<const std::uint64_t> unavailable) const {
   FreeCount count;
-  for (ArenaNo n{0}; n.v < arenas.size(); ++n.v) {
+  for (ArenaNo n{0}; n.v < unavailable.size(); ++n.v) {
     const std::uint64_t invisible = geometry_.span(n).blocks - geometry_.visible_span(n).blocks;
     const OwnedArena* own = allocator_.find(n);
     count.obtainable.push_back(own ? !own->damaged
                                    : invisible == 0 && !damaged_.contains(n) &&
-                                         !awaits_fencing(arenas[n.v]));
+                                         !awaits_fencing(record(n).summary));
     if (!count.obtainable.back()) continue;
     const std::uint64_t capacity = geometry_.capacity(n);
-    count.blocks += capacity - std::min(capacity, arenas[n.v].unavailable_blocks() + invisible);
+    count.blocks += capacity - std::min(capacity, unavailable[n.v] + invisible);
   }
   return count;
 }

@@ -1,9 +1,9 @@
 // ArenaFollower obtains, in the background, the arenas of files that this node overwrites in place.
-// After a remount, a failover or a migration they belong to another node or to none, and each
-// overwrite there goes to new blocks, which fragments the file.
+// After a remount, a failover or a migration they belong to another node or to none, and an
+// overwrite there would go to new blocks, which fragments the file. So it waits a limited time.
 //
 // Two nodes can want the same arena. The delay between a node's attempts then doubles, and the
-// overwrites of the node that lacks the arena move its busy blocks elsewhere.
+// overwrites of the node that lacks the arena do not wait, and move its busy blocks elsewhere.
 #pragma once
 
 #include <map>
@@ -16,12 +16,16 @@ namespace etcfs::block {
 
 class ArenaFollower {
  public:
-  ArenaFollower(const SpaceSession& session, const Geometry& geometry, const RequestQueue& queue,
-                SpaceRequester& requester)
-      : session_(session), geometry_(geometry), queue_(queue), requester_(requester) {}
+  ArenaFollower(const SpaceSession& session, const Geometry& geometry, RequestQueue& queue,
+                ArenaOwnership& ownership, SpaceRequester& requester)
+      : session_(session),
+        geometry_(geometry),
+        queue_(queue),
+        ownership_(ownership),
+        requester_(requester) {}
 
-  void want(std::span<const DeviceRange> ranges);  // does not block
-  void run();                                      // until the session ends
+  void want(std::span<const DeviceRange> ranges, Space::Want how);  // see Space
+  void run();                                                       // until the session ends
   void session_stopped() { changed_.notify_all(); }
 
  private:
@@ -30,12 +34,18 @@ class ArenaFollower {
     Nanos delay{};
   };
 
+  void claim_batch();
+  void request_one();
+
   const SpaceSession& session_;
   const Geometry& geometry_;
-  const RequestQueue& queue_;
+  RequestQueue& queue_;
+  ArenaOwnership& ownership_;
   SpaceRequester& requester_;
   std::map<ArenaNo, Backoff> backoff_;
-  std::set<ArenaNo> wanted_;
+  std::set<ArenaNo> to_claim_, to_request_;
+  std::map<ArenaNo, Space::Want> under_way_;
+  Time no_wait_until_{};
   rt::Condition changed_;
 };
 

@@ -13,6 +13,9 @@ namespace {
 constexpr Nanos kFailedSearchDelay = 1s;
 constexpr Nanos kMinRefreshInterval = 200ms;
 constexpr Nanos kUnmergedSearchInterval = 60s;
+constexpr std::size_t kLoadedAtStart = 8;
+constexpr std::size_t kUnmergedPerTurn = 480;
+constexpr std::size_t kMissesPerRefresh = 3;
 
 meta::RangeOp first_key(std::string from, const std::string& prefix) {
   return {.key = std::move(from), .end = meta::prefix_end(prefix), .limit = 1, .keys_only = true};
@@ -28,7 +31,7 @@ void ArenaOwnership::grow(std::uint64_t fs_blocks) {
   wakeup_.signal();
 }
 
-// --- Claiming one arena
+// --- Claiming
 
 bool ArenaOwnership::claimable(ArenaNo n) const {
   if (!geometry_.exists(n) || !geometry_.fully_visible(n)) return false;
@@ -40,80 +43,98 @@ bool ArenaOwnership::claimable(ArenaNo n) const {
          (summary.owner == session_.node() && !directory_.awaits_fencing(summary));
 }
 
-Result<bool> ArenaOwnership::claim(ArenaNo n) {
-  while (true) {
-    const ArenaDirectory::Record expected = directory_.record(n);
-    ETCFS_TRY(const bool owned, swap_owner(n));
-    if (owned) break;
-    // A node that removes a snapshot recounts the retained blocks of arenas that it does not own.
-    const ArenaDirectory::Record found = directory_.record(n);
-    if (!claimable(n) || found.modified == expected.modified ||
-        found.summary.used_blocks != expected.summary.used_blocks)
-      return false;
+Result<bool> ArenaOwnership::claim_each(std::set<ArenaNo> arenas) {
+  bool any = false;
+  while (!arenas.empty()) {
+    ETCFS_TRY(const bool claimed,
+              claim_batch(take_batch(arenas, session_.batch_size(kRangesPerArena))));
+    any = any || claimed;
   }
-  const meta::Arena counts = directory_.record(n).summary;
-  ETCFS_TRY(const bool visible, confirm_fully_visible(n));
-  if (!visible) {
-    store_unowned(n, counts);
-    return false;
+  return any;
+}
+
+Result<bool> ArenaOwnership::claim_batch(std::vector<ArenaNo> arenas) {
+  ETCFS_TRY(const auto owned, swap_owners(std::exchange(arenas, {})));
+  for (const ArenaNo n : owned) {
+    inherited_.insert(n);  // so that an unmount releases it if the rest fails
+    inbox_.open(n);
   }
-  if (const Result<void> loaded = load(n, counts); !loaded) {
-    inbox_.close(n);
-    if (loaded.error() != Reason::kCorrupt) return loaded.error();
-    directory_.report_damage(n, "the map or the pins do not decode");
-    store_unowned(n, counts);
-    return false;
+  for (const ArenaNo n : owned) {
+    ETCFS_TRY(const bool visible, confirm_fully_visible(n));
+    if (visible) {
+      arenas.push_back(n);
+    } else {
+      store_unowned(n, directory_.record(n).summary);
+    }
   }
-  ETCFS_LOG_DEBUG("arena claimed", log::field("arena", n.v),
-                  log::field("free", allocator_.find(n)->map.free_blocks()));
-  return true;
+  ETCFS_TRY(auto all, read_arenas(session_, geometry_, arenas,
+                                  {.map = true, .freed = true, .creation = true}));
+  bool any = false;
+  for (ArenaRecords& records : all) {
+    if (any) rt::yield_to_all();
+    const ArenaNo n = records.number;
+    const meta::Arena summary = directory_.record(n).summary;
+    if (load(std::move(records), summary)) {
+      any = true;
+    } else {
+      store_unowned(n, summary);
+    }
+  }
+  return any;
 }
 
 // After an unknown outcome, the same transaction is sent again. At most one copy passes the
-// compare, and the failure branch shows whether an earlier copy did.
-Result<bool> ArenaOwnership::swap_owner(ArenaNo n) {
-  const std::string key = session_.keys().arena(n);
-  meta::Compare unchanged;
-  unchanged.target = meta::Compare::Target::kModRevision;
-  unchanged.key = key;
-  unchanged.number = directory_.record(n).modified.v;
-  meta::Arena summary = directory_.record(n).summary;
-  summary.owner = session_.node();
-  summary.owner_epoch = session_.epoch();
-  meta::Txn txn;
-  txn.compares = {session_.guard().compare(), std::move(unchanged)};
-  txn.success.emplace_back(meta::PutOp{key, meta::encode(summary), 0});
-  txn.failure.emplace_back(session_.guard().read());
-  txn.failure.emplace_back(meta::RangeOp{key, {}});
-  for (EtcdBackoff backoff;; backoff.wait()) {
-    ETCFS_CHECK(session_.usable());
-    const meta::TxnOutcome outcome = session_.kv().txn(txn, SpaceSession::deadline());
-    if (outcome.kind == meta::TxnOutcome::Kind::kRefused) return outcome.reason;
-    if (!outcome.done()) continue;
-    if (!outcome.reply.succeeded) return owned_despite_failure(n, outcome.reply);
-    directory_.update(n, {summary, outcome.reply.revision});
-    return true;
+// compares, and the failure branch shows whether an earlier copy did.
+Result<std::vector<ArenaNo>> ArenaOwnership::swap_owners(std::vector<ArenaNo> arenas) {
+  std::vector<ArenaNo> swapped;
+  while (true) {
+    std::erase_if(arenas, [this](ArenaNo n) { return !claimable(n); });
+    if (arenas.empty()) return swapped;
+    std::map<ArenaNo, Revision> expected;
+    for (const ArenaNo n : arenas) expected[n] = directory_.record(n).modified;
+    ETCFS_CHECK(try_swap(std::exchange(arenas, {})));
+    bool any_changed = false;
+    for (const auto& [n, modified] : expected) {
+      const ArenaDirectory::Record& found = directory_.record(n);
+      const bool changed = found.modified != modified;
+      const bool done = changed && session_.is_self(found.summary.owner, found.summary.owner_epoch);
+      (done ? swapped : arenas).push_back(n);
+      any_changed = any_changed || changed;
+    }
+    if (!any_changed) return swapped;
   }
 }
 
-Result<bool> ArenaOwnership::owned_despite_failure(ArenaNo n, const meta::TxnReply& reply) {
-  if (reply.ops.size() != 2) return Reason::kCorrupt;
-  const auto* epochs = std::get_if<meta::RangeReply>(&reply.ops[0].v);
-  const auto* arenas = std::get_if<meta::RangeReply>(&reply.ops[1].v);
-  if (!epochs || !arenas || epochs->kvs.empty()) return Reason::kCorrupt;
-  ETCFS_TRY(const Epoch epoch, meta::decode_epoch(epochs->kvs[0].value));
+// Whichever branch runs, the directory has the current summaries afterwards.
+Result<void> ArenaOwnership::try_swap(std::span<const ArenaNo> arenas) {
+  meta::Txn txn{.compares = {session_.guard().compare()}, .failure = {session_.guard().read()}};
+  for (const ArenaNo n : arenas) {
+    const std::string key = session_.keys().arena(n);
+    meta::Arena summary = directory_.record(n).summary;
+    summary.owner = session_.node();
+    summary.owner_epoch = session_.epoch();
+    txn.compares.push_back({.key = key, .number = directory_.record(n).modified.v});
+    txn.success.emplace_back(meta::PutOp{key, meta::encode(summary)});
+    txn.failure.emplace_back(meta::RangeOp{key});
+  }
+  ETCFS_TRY(meta::TxnReply reply, session_.send(txn));
+  if (reply.succeeded) {
+    for (std::size_t i = 0; i < arenas.size(); ++i)
+      directory_.apply(arenas[i],
+                       meta::KeyValue{.value = std::get<meta::PutOp>(txn.success[i]).value,
+                                      .mod_revision = reply.revision});
+    return {};
+  }
+  const auto& epochs = std::get<meta::RangeReply>(reply.ops.at(0).v).kvs;
+  if (epochs.empty()) return Reason::kCorrupt;
+  ETCFS_TRY(const Epoch epoch, meta::decode_epoch(epochs[0].value));
   if (epoch != session_.epoch()) return Reason::kFenced;
-  if (arenas->kvs.empty()) {
-    directory_.update(n, {});
-    return false;
+  for (std::size_t i = 0; i < arenas.size(); ++i) {
+    auto& found = std::get<meta::RangeReply>(reply.ops.at(i + 1).v);
+    found.revision = reply.revision;
+    directory_.apply(arenas[i], found);
   }
-  const Result<meta::Arena> summary = meta::decode_arena(arenas->kvs[0].value);
-  if (!summary) {
-    directory_.report_damage(n, "the summary does not decode");
-    return false;
-  }
-  directory_.update(n, {*summary, arenas->kvs[0].mod_revision});
-  return session_.is_self(summary->owner, summary->owner_epoch) && !releasing_.contains(n);
+  return {};
 }
 
 // A partial last arena may have grown under its previous owner, which has then updated `super`.
@@ -126,21 +147,30 @@ Result<bool> ArenaOwnership::confirm_fully_visible(ArenaNo n) {
   return geometry_.fully_visible(n);
 }
 
-Result<void> ArenaOwnership::load(ArenaNo n, const meta::Arena& summary) {
-  inbox_.open(n);
-  ETCFS_TRY(ArenaMap map, maps_.load(n));
-  ETCFS_TRY(const ArenaPins pins, maps_.load_pins(n));
-  ETCFS_CHECK(inbox_.load(n));
-  if (map.published_blocks() != summary.used_blocks) {
-    directory_.report_damage(n, fmt::format("the summary counts {} used blocks, the map {}",
-                                            summary.used_blocks, map.published_blocks()));
-    return Reason::kCorrupt;
+// Returns false if the arena is damaged.
+bool ArenaOwnership::load(ArenaRecords records, const meta::Arena& summary) {
+  const ArenaNo n = records.number;
+  Result<ArenaMap> map = maps_.decode(n, records.map.kvs);
+  if (!map || !records.pins) {
+    directory_.report_damage(n, "the map or the pins do not decode");
+    return false;
   }
-  allocator_.add(n, std::move(map), rt::now());
-  maps_.set_pins(n, pins, summary.retained_blocks);
+  if (map->published_blocks() != summary.used_blocks) {
+    directory_.report_damage(n, fmt::format("the summary counts {} used blocks, the map {}",
+                                            summary.used_blocks, map->published_blocks()));
+    return false;
+  }
+  inbox_.load(n, std::move(records.freed));
+  allocator_.add(n, std::move(*map), rt::now());
+  allocator_.set_pins(n, *records.pins, BlockAllocator::PinUpdate::kReplaceWithHolds);
+  maps_.store_retained(n, summary.retained_blocks);
+  directory_.set_loaded(n);
+  inherited_.erase(n);
   unmerged_.erase(n);
-  if (inbox_.merges_pending()) wakeup_.signal();
-  return {};
+  if (inbox_.has_keys(n)) wakeup_.signal();
+  ETCFS_LOG_DEBUG("arena claimed", log::field("arena", n.v),
+                  log::field("free", allocator_.find(n)->map.free_blocks()));
+  return true;
 }
 
 // --- Choosing arenas
@@ -148,46 +178,60 @@ Result<void> ArenaOwnership::load(ArenaNo n, const meta::Arena& summary) {
 Result<bool> ArenaOwnership::claim_any() {
   if (!directory_.loaded()) return refresh_and_claim_any();
   const Time start = rt::now();
-  std::set<ArenaNo> tried;
-  ETCFS_TRY(const bool claimed, claim_emptiest(tried));
+  ETCFS_TRY(const auto claimed, claim_emptiest(1));
   if (claimed) return true;
-  return directory_.refreshed_at() < start ? refresh_and_claim_any() : claim_with_freed_keys(tried);
+  return directory_.refreshed_at() < start ? refresh_and_claim_any() : claim_with_freed_keys();
 }
 
 Result<bool> ArenaOwnership::refresh_and_claim_any() {
   ETCFS_CHECK(directory_.refresh());
-  std::set<ArenaNo> tried;
-  ETCFS_TRY(const bool claimed, claim_emptiest(tried));
+  ETCFS_TRY(const auto claimed, claim_emptiest(1));
   if (claimed) return true;
-  return claim_with_freed_keys(tried);
+  return claim_with_freed_keys();
 }
 
 // Without the merge, the caller would see no new space and go on to claim every arena.
 Result<bool> ArenaOwnership::claim_and_merge(ArenaNo n) {
   ETCFS_TRY(const bool claimed, claim(n));
-  if (claimed && inbox_.has_keys(n)) inbox_.merge_all();
+  if (claimed && inbox_.has_keys(n)) {
+    inbox_.merge_all();
+    if (allocator_.running_low()) ETCFS_CHECK(session_.stream().sync());
+  }
   return claimed;
 }
 
-Result<bool> ArenaOwnership::claim_emptiest(std::set<ArenaNo>& tried) {
+// The reservations of the previous process may depend on inherited arenas, so those do not wait for
+// this node's turn.
+std::optional<ArenaNo> ArenaOwnership::find_emptiest(std::uint64_t least_free,
+                                                     const std::set<ArenaNo>& except) const {
+  const bool any = queue_.may_claim();
+  if (!any && inherited_.empty()) return std::nullopt;
   const std::uint32_t count = geometry_.arena_count();
-  while (queue_.may_claim()) {
-    // A random start keeps nodes from competing for the same arena.
-    const auto start = static_cast<std::uint32_t>(rt::Runtime::current().random_below(count));
-    std::optional<ArenaNo> best;
-    for (std::uint32_t i = 0; i < count; ++i) {
-      const ArenaNo n{(start + i) % count};
-      const std::uint64_t blocks = directory_.free_blocks(n);
-      if (blocks == 0 || !claimable(n) || tried.contains(n)) continue;
-      if (!best || blocks > directory_.free_blocks(*best)) best = n;
-      if (blocks == geometry_.arena_blocks()) break;
-    }
-    if (!best) return false;
-    tried.insert(*best);
-    ETCFS_TRY(const bool claimed, claim_and_merge(*best));
-    if (claimed) return true;
+  // A random start keeps nodes from competing for the same arena.
+  const auto start = static_cast<std::uint32_t>(rt::Runtime::current().random_below(count));
+  std::optional<ArenaNo> best;
+  for (std::uint32_t i = 0; i < count && least_free <= geometry_.arena_blocks(); ++i) {
+    const ArenaNo n{(start + i) % count};
+    const std::uint64_t blocks = directory_.free_blocks(n);
+    if (blocks < least_free || !claimable(n) || except.contains(n)) continue;
+    if (!any && !inherited_.contains(n)) continue;
+    best = n;
+    least_free = blocks + 1;
   }
-  return false;
+  return best;
+}
+
+// A miss is an arena that another node has claimed or filled since its summary was read.
+Result<std::optional<ArenaNo>> ArenaOwnership::claim_emptiest(std::uint64_t least_free) {
+  for (std::set<ArenaNo> tried; const auto best = find_emptiest(least_free, tried);) {
+    tried.insert(*best);
+    const std::uint64_t expected = directory_.free_blocks(*best);
+    ETCFS_TRY(const bool claimed, claim_and_merge(*best));
+    if (claimed && directory_.free_blocks(*best) >= expected / 2) return best;
+    if (claimed || tried.size() % kMissesPerRefresh == 0) ETCFS_CHECK(directory_.refresh());
+    if (claimed && directory_.free_blocks(*best) >= least_free) return best;
+  }
+  return std::optional<ArenaNo>();
 }
 
 // Advances `from` past that arena's keys.
@@ -203,40 +247,63 @@ Result<std::optional<ArenaNo>> ArenaOwnership::next_with_freed_keys(std::string&
 }
 
 // An arena with a full map gains free blocks when its freed/ keys are merged.
-Result<bool> ArenaOwnership::claim_with_freed_keys(std::set<ArenaNo>& tried) {
+Result<bool> ArenaOwnership::claim_with_freed_keys() {
   for (std::string from = session_.keys().all("freed"); queue_.may_claim();) {
     ETCFS_TRY(const std::optional<ArenaNo> n, next_with_freed_keys(from));
     if (!n) return false;
-    if (!claimable(*n) || !tried.insert(*n).second) continue;
     ETCFS_TRY(const bool claimed, claim_and_merge(*n));
     if (claimed) return true;
   }
   return false;
 }
 
+// The arenas of earlier epochs change their owner now, because only this process has the proof.
 Result<void> ArenaOwnership::recover() {
   ETCFS_CHECK(directory_.refresh());
-  for (ArenaNo n{0}; geometry_.exists(n); ++n.v)
-    if (!directory_.record(n).summary.owner.empty() && claimable(n)) ETCFS_CHECK(claim(n));
+  std::set<ArenaNo> earlier;
+  for (ArenaNo n{0}; geometry_.exists(n); ++n.v) {
+    const meta::Arena& summary = directory_.record(n).summary;
+    if (summary.owner.empty() || !claimable(n)) continue;
+    std::set<ArenaNo>& list = summary.owner_epoch == session_.epoch() ? inherited_ : earlier;
+    list.insert(list.end(), n);
+  }
+  while (!earlier.empty()) {
+    ETCFS_TRY(const auto owned, swap_owners(take_batch(earlier, session_.batch_size())));
+    inherited_.insert(owned.begin(), owned.end());
+  }
+  std::vector<ArenaNo> emptiest(std::min(kLoadedAtStart, inherited_.size()));
+  std::partial_sort_copy(inherited_.begin(), inherited_.end(), emptiest.begin(), emptiest.end(),
+                         [this](ArenaNo a, ArenaNo b) {
+                           return directory_.free_blocks(a) > directory_.free_blocks(b);
+                         });
+  ETCFS_CHECK(claim_each({emptiest.begin(), emptiest.end()}));
   return {};
 }
 
 Result<bool> ArenaOwnership::take_over(std::span<const DeviceRange> ranges) {
   std::set<ArenaNo> arenas = geometry_.arenas_of(ranges);
   const auto locked = lock();
-  bool gained = std::any_of(arenas.begin(), arenas.end(), [&](ArenaNo n) {
+  const bool reopened = std::any_of(arenas.begin(), arenas.end(), [&](ArenaNo n) {
     const OwnedArena* arena = allocator_.find(n);
     return arena && arena->closed() && !arena->damaged;
   });
-  if (gained) allocator_.reopen_all();
+  if (reopened) allocator_.reopen_all();
   std::erase_if(arenas, [&](ArenaNo n) { return allocator_.find(n) != nullptr; });
-  if (!arenas.empty()) ETCFS_CHECK(directory_.refresh());
-  for (const ArenaNo n : arenas) {
-    if (!claimable(n)) continue;
-    ETCFS_TRY(const bool claimed, claim(n));
-    gained = gained || claimed;
-  }
-  return gained;
+  if (std::ranges::any_of(arenas, [this](ArenaNo n) { return releasing_.contains(n); }))
+    ETCFS_CHECK(session_.stream().sync());
+  std::set<ArenaNo> doubtful = arenas;  // the claim itself checks the summaries of the others
+  std::erase_if(doubtful, [this](ArenaNo n) { return claimable(n); });
+  ETCFS_CHECK(directory_.refresh(std::move(doubtful)));
+  ETCFS_TRY(const bool claimed, claim_each(std::move(arenas)));
+  return claimed || reopened;
+}
+
+Result<bool> ArenaOwnership::claim_inherited(std::span<const DeviceRange> ranges) {
+  std::set<ArenaNo> arenas = geometry_.arenas_of(ranges);
+  std::erase_if(arenas, [this](ArenaNo n) { return !inherited_.contains(n); });
+  if (arenas.empty()) return false;
+  const auto locked = lock();
+  return claim_each(std::move(arenas));
 }
 
 void ArenaOwnership::claim_to_watermark() {
@@ -259,11 +326,12 @@ void ArenaOwnership::note_freed_key(ArenaNo n) {
 // freed/ and the freeing node reads the summary, so at least one of them sees the other's change.
 void ArenaOwnership::claim_unmerged() {
   if ((unmerged_.empty() && released_.empty()) || !queue_.may_claim()) return;
-  if (const Time due = directory_.refreshed_at() + kMinRefreshInterval; due > rt::now())
-    return wakeup_.signal_at(due);
+  if (next_unmerged_claim_ > rt::now()) return wakeup_.signal_at(next_unmerged_claim_);
+  next_unmerged_claim_ = rt::now() + kMinRefreshInterval;
   if (!check_released()) return;
-  std::set<ArenaNo> todo = std::exchange(unmerged_, {});
-  const bool current = session_.stream().sync() && directory_.refresh();
+  const std::vector<ArenaNo> batch = take_batch(unmerged_, kUnmergedPerTurn);
+  std::set<ArenaNo> todo(batch.begin(), batch.end());
+  const bool current = session_.stream().sync() && directory_.refresh(todo);
   const Time until = rt::now() + kMinRefreshInterval;  // the caller has other work
   while (current && !todo.empty() && session_.usable() && rt::now() < until) {
     const auto locked = lock();  // for one arena at a time, because writers wait for it
@@ -271,8 +339,8 @@ void ArenaOwnership::claim_unmerged() {
     const ArenaNo n = todo.extract(todo.begin()).value();
     if (claimable(n) && !inbox_.had_damaged_key(n)) (void)claim_and_merge(n);
   }
-  if (current && !todo.empty()) wakeup_.signal();
   unmerged_.merge(todo);
+  if (current && !unmerged_.empty()) wakeup_.signal();
 }
 
 // A node may unmount or die before it has claimed the arenas in which it freed blocks.
@@ -289,12 +357,14 @@ Result<void> ArenaOwnership::find_unmerged() {
   return {};
 }
 
+// Each request skips all arenas up to the next one that has a key.
 Result<void> ArenaOwnership::check_released() {
-  while (!released_.empty()) {
-    const ArenaNo n = released_.extract(released_.begin()).value();
-    const std::string prefix = session_.keys().arena_freed(n);
-    ETCFS_TRY(const meta::RangeReply reply, session_.read(first_key(prefix, prefix)));
-    if (!reply.kvs.empty()) unmerged_.insert(n);
+  for (std::set<ArenaNo> todo = std::exchange(released_, {}); !todo.empty();) {
+    std::string from = session_.keys().arena_freed(*todo.begin());
+    ETCFS_TRY(const std::optional<ArenaNo> n, next_with_freed_keys(from));
+    if (!n) break;
+    if (todo.contains(*n)) unmerged_.insert(*n);
+    todo.erase(todo.begin(), todo.upper_bound(*n));
   }
   return {};
 }
@@ -310,15 +380,23 @@ void ArenaOwnership::release(ArenaNo n) {
   const meta::Arena counts{{}, {}, arena.summary(), arena.map.retained_blocks()};
   const bool writing = arena.writes != 0;
   allocator_.remove(n);
-  inbox_.close(n);
   if (writing) {
+    inbox_.close(n);
     directory_.set_unowned(n, counts);  // not in etcd: no node may claim it until the writes end
   } else {
     store_unowned(n, counts);
   }
 }
 
+// Nobody else changes the summary of a live epoch, so the cached counts are exact.
+void ArenaOwnership::release_inherited(std::size_t most) {
+  for (const ArenaNo n : take_batch(inherited_, most))
+    store_unowned(n, directory_.record(n).summary);
+}
+
 void ArenaOwnership::store_unowned(ArenaNo n, const meta::Arena& counts) {
+  inherited_.erase(n);
+  inbox_.close(n);
   directory_.set_unowned(n, counts);
   releasing_.insert(n);
   meta::Step step;

@@ -3,6 +3,9 @@
 //
 // A claim is a guarded compare-and-swap on arena/<n>, outside the commit stream. From then on only
 // the owner's steps change that record, up to and including the step that releases the arena.
+//
+// An *inherited* arena belongs to this epoch in etcd, but only an earlier process had loaded it. It
+// is claimed when it is needed, and otherwise released soon after the start.
 #pragma once
 
 #include <cstdint>
@@ -13,6 +16,7 @@
 #include <string>
 
 #include "block/space/arena_directory.h"
+#include "block/space/arena_records.h"
 #include "block/space/block_allocator.h"
 #include "block/space/free_map_store.h"
 #include "block/space/freed_inbox.h"
@@ -39,14 +43,18 @@ class ArenaOwnership {
   [[nodiscard]] std::lock_guard<rt::Mutex> lock() { return std::lock_guard(mutex_); }
 
   // These functions require the lock. Claims block, and return whether they got an arena.
-  Result<bool> claim(ArenaNo n);
+  Result<bool> claim(ArenaNo n) { return claim_each({n}); }
+  Result<bool> claim_each(std::set<ArenaNo> arenas);  // those that are claimable
+  Result<std::optional<ArenaNo>> claim_emptiest(std::uint64_t least_free);
   Result<bool> claim_any();  // tries the cached summaries first
   Result<bool> refresh_and_claim_any();
-  Result<void> recover();  // claims the arenas that etcd lists under this node's name
+  Result<void> recover();  // inherits the arenas that etcd lists under this node's name
   void release(ArenaNo n);
+  void release_inherited(std::size_t most);
 
   // These functions take the lock.
   Result<bool> take_over(std::span<const DeviceRange> ranges);  // see Space
+  Result<bool> claim_inherited(std::span<const DeviceRange> ranges);
   void claim_to_watermark();
   void claim_unmerged();  // unowned arenas whose freed/ keys wait for an owner
 
@@ -54,19 +62,25 @@ class ArenaOwnership {
   Result<void> find_unmerged();
 
   // These functions do not block.
+  bool owns(ArenaNo n) const { return allocator_.find(n) != nullptr; }
+  bool is_releasing(ArenaNo n) const { return releasing_.contains(n); }
   bool claimable(ArenaNo n) const;  // according to the cached summary
+  std::optional<ArenaNo> find_emptiest(std::uint64_t least_free,
+                                       const std::set<ArenaNo>& except = {}) const;
+  const std::set<ArenaNo>& inherited() const { return inherited_; }
   void note_freed_key(ArenaNo n);
   void grow(std::uint64_t fs_blocks);
 
  private:
-  Result<bool> swap_owner(ArenaNo n);
-  Result<bool> owned_despite_failure(ArenaNo n, const meta::TxnReply& reply);
+  // Returns the arenas that belong to this epoch afterwards.
+  Result<std::vector<ArenaNo>> swap_owners(std::vector<ArenaNo> arenas);
+  Result<void> try_swap(std::span<const ArenaNo> arenas);
+  Result<bool> claim_batch(std::vector<ArenaNo> arenas);
   Result<bool> confirm_fully_visible(ArenaNo n);
-  Result<void> load(ArenaNo n, const meta::Arena& summary);
+  bool load(ArenaRecords records, const meta::Arena& summary);
   Result<bool> claim_and_merge(ArenaNo n);
-  Result<bool> claim_emptiest(std::set<ArenaNo>& tried);
   Result<std::optional<ArenaNo>> next_with_freed_keys(std::string& from) const;
-  Result<bool> claim_with_freed_keys(std::set<ArenaNo>& tried);
+  Result<bool> claim_with_freed_keys();
   Result<void> check_released();
   void store_unowned(ArenaNo n, const meta::Arena& counts);
 
@@ -79,11 +93,12 @@ class ArenaOwnership {
   FreedInbox& inbox_;
   const RequestQueue& queue_;
   rt::Mutex mutex_;
+  std::set<ArenaNo> inherited_;
   std::set<ArenaNo> releasing_;  // the release has not committed yet
   std::set<ArenaNo> released_;   // not checked for late freed/ keys yet
   std::set<ArenaNo> unmerged_;   // have freed/ keys, and perhaps no owner
   Time next_search_{};           // of claim_to_watermark()
-  Time next_unmerged_search_{};
+  Time next_unmerged_search_{}, next_unmerged_claim_{};
 };
 
 }  // namespace etcfs::block

@@ -10,7 +10,10 @@ namespace {
 constexpr Nanos kMinHoldTime = 100ms;  // so that an arena is used before it moves on
 constexpr Nanos kDrainTimeout = 2s;
 constexpr Nanos kDrainPollInterval = 5ms;
-constexpr std::uint64_t kMaxIdleTicks = 15;
+// A full arena is of no use to other nodes, but it would prolong an unmount or a takeover.
+constexpr std::uint64_t kMaxIdleTicks = 15, kMaxIdleTicksIfFull = 300;
+constexpr std::size_t kIdleChecksPerTick = 2048, kIdleReleasesPerTick = 120;
+constexpr std::size_t kReleasesPerTurn = 480;
 
 }  // namespace
 
@@ -58,6 +61,7 @@ void ArenaReleaser::serve_request() {
 
 bool ArenaReleaser::serve(std::uint64_t amount) {
   if (amount == SpaceRequest::kCommitFrees) return !writer_.will_free();
+  release_all_inherited();
   if (amount & SpaceRequest::kArenaFlag)
     return serve_arena(ArenaNo{static_cast<std::uint32_t>(amount)});
   return serve_blocks(amount);
@@ -68,36 +72,40 @@ bool ArenaReleaser::can_spare(const OwnedArena& arena) const {
          allocator_.has_spare(arena.map.free_blocks());
 }
 
-const OwnedArena* ArenaReleaser::least_needed() const {
-  const auto rank = [&](const OwnedArena& arena) {
-    return std::tuple(arena.map.wholly_free(), arena.map.unwritten_blocks() == 0,
-                      !allocator_.is_current(arena), arena.map.free_blocks());
+// Returns the free blocks of the arenas that it has closed.
+std::uint64_t ArenaReleaser::close_least_needed(std::uint64_t blocks) {
+  const auto rank = [&](const OwnedArena* arena) {
+    return std::tuple(arena->map.wholly_free(), arena->map.unwritten_blocks() == 0,
+                      !allocator_.is_current(*arena), arena->map.free_blocks());
   };
-  const OwnedArena* best = nullptr;
+  std::vector<const OwnedArena*> heap;
   for (const auto& [n, arena] : allocator_.arenas()) {
     if (arena.map.free_blocks() == 0 || !can_spare(arena)) continue;
-    if (!best || rank(arena) > rank(*best)) best = &arena;
+    heap.push_back(&arena);
   }
-  return best;
+  std::uint64_t closed = 0;
+  for (std::ranges::make_heap(heap, {}, rank); !heap.empty() && closed < blocks; heap.pop_back()) {
+    std::ranges::pop_heap(heap, {}, rank);
+    if (!can_spare(*heap.back())) continue;
+    closed += heap.back()->map.free_blocks();
+    allocator_.close(heap.back()->number);
+  }
+  return closed;
 }
 
 bool ArenaReleaser::serve_blocks(std::uint64_t blocks) {
   std::uint64_t closed = 0;  // free blocks in closed arenas
-  for (const auto& [n, arena] : allocator_.arenas())
-    if (arena.closed() && !arena.damaged) closed += arena.map.free_blocks();
-  while (served_blocks_ + closed < blocks) {
-    const OwnedArena* arena = least_needed();
-    if (!arena) break;
-    closed += arena->map.free_blocks();
-    allocator_.close(arena->number);
-  }
-  std::vector<const OwnedArena*> drained;
-  for (const auto& [n, arena] : allocator_.arenas())
-    if (!arena.damaged && drain(arena)) drained.push_back(&arena);
-  for (const OwnedArena* arena : drained) {
-    served_blocks_ += arena->map.free_blocks();
-    closed -= arena->map.free_blocks();
-    ownership_.release(arena->number);
+  for (const ArenaNo n : allocator_.closed())
+    if (const OwnedArena& arena = *allocator_.find(n); !arena.damaged)
+      closed += arena.map.free_blocks();
+  if (served_blocks_ + closed < blocks)
+    closed += close_least_needed(blocks - served_blocks_ - closed);
+  for (const ArenaNo n : std::set(allocator_.closed())) {
+    const OwnedArena& arena = *allocator_.find(n);
+    if (arena.damaged || !drain(arena)) continue;
+    served_blocks_ += arena.map.free_blocks();
+    closed -= arena.map.free_blocks();
+    ownership_.release(n);
   }
   if (served_blocks_ >= blocks) return true;
   // Dirty data may be overwrites, whose writeback frees as many blocks as it takes.
@@ -127,32 +135,59 @@ void ArenaReleaser::release_damaged() {
   }
 }
 
-void ArenaReleaser::release_idle(std::uint64_t awaited_blocks) {
+// The sync keeps these steps from queueing in front of those of an fsync.
+void ArenaReleaser::release_inherited() {
+  if (ownership_.inherited().empty()) return;
+  {
+    const auto locked = ownership_.lock();
+    ownership_.release_inherited(session_.batch_size() * 3 / 4 + 1);
+  }
+  (void)session_.stream().sync();
+  wakeup_.signal();
+}
+
+void ArenaReleaser::release_all_inherited() {
+  for (; !ownership_.inherited().empty(); rt::yield_to_all()) {
+    (void)session_.stream().wait_room();
+    ownership_.release_inherited(kReleasesPerTurn);
+  }
+}
+
+void ArenaReleaser::release_idle(std::uint64_t awaited_blocks,
+                                 const std::function<bool(const OwnedArena&)>& needed) {
   const std::uint64_t keep =
       std::max(4 * allocator_.low_watermark(), 2 * geometry_.arena_blocks()) + awaited_blocks;
-  std::vector<const OwnedArena*> drained;
-  for (const auto& [n, arena] : allocator_.arenas()) {
+  const auto end = allocator_.arenas().end();
+  auto next = allocator_.arenas().lower_bound(idle_cursor_);
+  for (std::size_t checks = 0, closed = 0;
+       next != end && checks < kIdleChecksPerTick && closed < kIdleReleasesPerTick; ++checks) {
+    const OwnedArena& arena = (next++)->second;
+    const std::uint64_t free = arena.map.free_blocks();
+    const bool full = free < arena.map.capacity() / 8;
     const bool idle = arena.takes_allocations() && !arena.busy() &&
                       arena.map.unwritten_blocks() == 0 && !allocator_.is_current(arena) &&
-                      allocator_.idle_ticks(arena) > kMaxIdleTicks;
-    const std::uint64_t free = arena.map.free_blocks();
-    if (idle && free >= arena.map.capacity() / 8 && allocator_.has_spare(keep + free))
-      allocator_.close(n);
-    if (drain(arena)) drained.push_back(&arena);
+                      allocator_.idle_ticks(arena) > (full ? kMaxIdleTicksIfFull : kMaxIdleTicks);
+    const std::uint64_t rest = full ? allocator_.low_watermark() + awaited_blocks : keep;
+    if (!idle || !allocator_.has_spare(rest + free) || needed(arena)) continue;
+    allocator_.close(arena.number);
+    ++closed;
   }
-  if (session_.stream().fenced()) return;
-  for (const OwnedArena* arena : drained) {  // an arena can become busy during any discard
-    if (!drain(*arena)) continue;
-    (void)discarder_.discard_arena(arena->number);
-    if (drain(*arena)) ownership_.release(arena->number);
+  idle_cursor_ = next == end ? ArenaNo{0} : next->first;
+  for (const ArenaNo n : std::set(allocator_.closed())) {
+    rt::yield_to_all();  // drain() looks at all dirty data
+    if (session_.stream().fenced() || !drain(*allocator_.find(n))) continue;
+    (void)discarder_.discard_arena(n);
+    if (drain(*allocator_.find(n))) ownership_.release(n);  // it can become busy during a discard
   }
 }
 
 void ArenaReleaser::release_all() {
-  while (!allocator_.arenas().empty()) {
+  release_all_inherited();
+  for (std::size_t count = 1; !allocator_.arenas().empty(); ++count) {
     const ArenaNo n = allocator_.arenas().begin()->first;
     (void)discarder_.discard_arena(n);
     ownership_.release(n);
+    if (count % kReleasesPerTurn == 0) (void)session_.stream().sync();
   }
 }
 
@@ -160,33 +195,49 @@ void ArenaReleaser::release_all() {
 
 Result<std::uint64_t> ArenaReleaser::trim() {
   if (!discarder_.enabled()) return Reason::kNotSupported;
-  {
-    const auto locked = ownership_.lock();
-    ETCFS_CHECK(directory_.refresh());
-  }
+  ETCFS_CHECK(directory_.refresh());
   std::uint64_t total = 0;
-  for (ArenaNo n{0}; geometry_.exists(n); ++n.v) {
-    ETCFS_TRY(const std::uint64_t blocks, trim(n));
+  for (ArenaNo n{0}; geometry_.exists(n);) {
+    std::vector<ArenaNo> batch;
+    for (; geometry_.exists(n) && batch.size() < session_.batch_size(kRangesPerArena); ++n.v) {
+      const OwnedArena* own = allocator_.find(n);
+      if (own ? own->map.free_blocks() > 0
+              : directory_.free_blocks(n) >= discarder_.unit_blocks() && ownership_.claimable(n))
+        batch.push_back(n);
+    }
+    ETCFS_TRY(const std::uint64_t blocks, trim(batch));
     total += blocks;
   }
   return total;
 }
 
-Result<std::uint64_t> ArenaReleaser::trim(ArenaNo n) {
+// The arenas are claimed and released together, but writers get the lock between their discards.
+Result<std::uint64_t> ArenaReleaser::trim(std::span<const ArenaNo> arenas) {
+  std::set<ArenaNo> foreign;
+  if (const auto locked = ownership_.lock(); queue_.may_claim()) {
+    for (const ArenaNo n : arenas)
+      if (!allocator_.find(n)) foreign.insert(n);
+    ETCFS_CHECK(ownership_.claim_each(foreign));
+  }
+  std::uint64_t total = 0;
+  for (const ArenaNo n : arenas) {
+    rt::yield_to_all();
+    const auto locked = ownership_.lock();
+    ETCFS_CHECK(session_.usable());
+    // On a slow device it may have been released as idle.
+    if (foreign.contains(n) && queue_.may_claim()) ETCFS_CHECK(ownership_.claim(n));
+    const OwnedArena* arena = allocator_.find(n);
+    if (!arena) continue;
+    if (foreign.contains(n) && !arena->closed() && allocator_.has_spare(arena->map.free_blocks()))
+      allocator_.close(n);
+    discarder_.note_free(arena->map.span());
+    ETCFS_TRY(const std::uint64_t blocks, discarder_.discard_arena(n));
+    total += blocks;
+  }
   const auto locked = ownership_.lock();
-  ETCFS_CHECK(session_.usable());
-  const bool foreign = !allocator_.find(n);
-  if (queue_.may_claim() && ownership_.claimable(n) &&
-      directory_.free_blocks(n) >= discarder_.unit_blocks())
-    ETCFS_CHECK(ownership_.claim(n));
-  const OwnedArena* arena = allocator_.find(n);
-  if (!arena) return 0;
-  if (foreign && !arena->closed() && allocator_.has_spare(arena->map.free_blocks()))
-    allocator_.close(n);
-  discarder_.note_free(arena->map.span());
-  ETCFS_TRY(const std::uint64_t blocks, discarder_.discard_arena(n));
-  if (foreign && drain(*arena)) ownership_.release(n);  // or else release_idle() does that
-  return blocks;
+  for (const ArenaNo n : foreign)  // release_idle() takes those that are busy now
+    if (allocator_.find(n) && drain(*allocator_.find(n))) ownership_.release(n);
+  return total;
 }
 
 }  // namespace etcfs::block

@@ -35,21 +35,24 @@ class ArenaReleaser {
   // Works on the request at the head of the queue, and replies when no more can be done for it.
   void serve_request();
   void release_damaged();
+  void release_inherited();      // a part of them
   Result<std::uint64_t> trim();  // see Space
 
   // These functions require the ownership lock, and block.
-  void release_idle(std::uint64_t awaited_blocks);
+  void release_idle(std::uint64_t awaited_blocks,
+                    const std::function<bool(const OwnedArena&)>& needed);
   void release_all();  // at unmount, without waiting
 
  private:
   bool drain(const OwnedArena& arena);
   bool can_spare(const OwnedArena& arena) const;
-  const OwnedArena* least_needed() const;
+  std::uint64_t close_least_needed(std::uint64_t blocks);
+  void release_all_inherited();
   // These three return whether the request is complete.
   bool serve(std::uint64_t amount);
   bool serve_blocks(std::uint64_t blocks);
   bool serve_arena(ArenaNo n);
-  Result<std::uint64_t> trim(ArenaNo n);
+  Result<std::uint64_t> trim(std::span<const ArenaNo> arenas);
 
   const SpaceSession& session_;
   Wakeup& wakeup_;
@@ -63,6 +66,7 @@ class ArenaReleaser {
   const LocalWriter& writer_;
   Discarder& discarder_;
   SpaceRequest serving_, replied_;
+  ArenaNo idle_cursor_;
   Time serving_since_{};
   std::uint64_t served_blocks_ = 0;
 };

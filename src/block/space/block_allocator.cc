@@ -10,40 +10,64 @@ OwnedArena& BlockAllocator::at(ArenaNo n) {
   return *arena;
 }
 
+void BlockAllocator::reindex(OwnedArena& arena) {
+  OwnedArena::Share share{.free = arena.closed() ? 0 : arena.map.free_blocks(),
+                          .unused = arena.unused(),
+                          .empty = arena.map.wholly_free() ? 1U : 0U};
+  if (arena.takes_allocations()) {
+    share.run_bound = arena.map.run_bound();
+    share.contiguous = arena.map.contiguous_blocks();
+  }
+  set_share(arena, share);
+}
+
+void BlockAllocator::set_share(OwnedArena& arena, const OwnedArena::Share& share) {
+  const OwnedArena::Share old = std::exchange(arena.share, share);
+  free_ += share.free - old.free;
+  unused_ += share.unused - old.unused;
+  empty_ += share.empty - old.empty;
+  for (std::size_t i = 0; i < contiguous_.size(); ++i)
+    contiguous_[i] += share.contiguous[i] - old.contiguous[i];
+  if (share.run_bound == old.run_bound) return;
+  by_run_bound_.erase({old.run_bound, arena.number});
+  if (share.run_bound > 0) by_run_bound_.emplace(share.run_bound, arena.number);
+}
+
 // --- Arenas
 
 void BlockAllocator::add(ArenaNo n, ArenaMap map, Time now) {
   ETCFS_ASSERT(!find(n));
-  free_ += map.free_blocks();
+  map.extend(geometry_.visible_span(n).blocks);  // the device may have grown since it was loaded
+  map.measure_runs();
   by_number_[n.v] = &arenas_.emplace(n, OwnedArena{n, std::move(map), now, tick_}).first->second;
-  follow_growth();  // the device may have grown while the map was loaded
+  reindex(at(n));
 }
 
 void BlockAllocator::remove(ArenaNo n) {
-  const OwnedArena& arena = at(n);
-  if (!arena.closed()) free_ -= arena.map.free_blocks();
+  OwnedArena& arena = at(n);
+  set_share(arena, {});
   pending_ -= arena.pending;
   unpublished_ -= arena.unpublished;
   if (is_current(arena)) current_ = nullptr;
+  for (std::set<ArenaNo>* set : {&closed_, &evacuating_, &holding_}) set->erase(n);
   by_number_[n.v] = nullptr;
   arenas_.erase(n);
 }
 
 void BlockAllocator::follow_growth() {
   by_number_.resize(geometry_.arena_count());
-  for (auto& [n, arena] : arenas_) {
-    const std::uint64_t had = arena.map.span().blocks, blocks = geometry_.visible_span(n).blocks;
-    if (blocks <= had) continue;
-    arena.map.extend(blocks);
-    if (!arena.closed()) free_ += blocks - had;
-  }
+  if (arenas_.empty()) return;
+  OwnedArena& last = arenas_.rbegin()->second;
+  last.map.extend(geometry_.visible_span(last.number).blocks);
+  reindex(last);
 }
 
 void BlockAllocator::close(ArenaNo n) {
   OwnedArena& arena = at(n);
   ETCFS_ASSERT(!arena.closed() && (arena.damaged || has_spare(arena.map.free_blocks())));
   arena.state = OwnedArena::State::kClosing;
-  free_ -= arena.map.free_blocks();
+  closed_.insert(n);
+  reindex(arena);
 }
 
 void BlockAllocator::start_draining(ArenaNo n, std::uint64_t ticket) {
@@ -60,11 +84,12 @@ void BlockAllocator::stop_draining(ArenaNo n) {
 void BlockAllocator::reopen(OwnedArena& arena) {
   if (!arena.closed() || arena.damaged) return;
   arena.state = OwnedArena::State::kOpen;
-  free_ += arena.map.free_blocks();
+  closed_.erase(arena.number);
+  reindex(arena);
 }
 
 void BlockAllocator::reopen_all() {
-  for (auto& [n, arena] : arenas_) reopen(arena);
+  for (auto next = closed_.begin(); next != closed_.end();) reopen(at(*next++));
 }
 
 void BlockAllocator::mark_damaged(ArenaNo n) {
@@ -73,25 +98,74 @@ void BlockAllocator::mark_damaged(ArenaNo n) {
   if (!arena.closed()) close(n);
 }
 
+void BlockAllocator::start_evacuating(ArenaNo n) {
+  at(n).evacuating = true;
+  evacuating_.insert(n);
+  reindex(at(n));
+}
+
 std::uint64_t BlockAllocator::stop_evacuating() {
   std::uint64_t empty = 0;
-  for (auto& [n, arena] : arenas_)
-    if (std::exchange(arena.evacuating, false) && arena.map.published_blocks() == 0) ++empty;
+  for (const ArenaNo n : std::exchange(evacuating_, {})) {
+    OwnedArena& arena = at(n);
+    arena.evacuating = false;
+    reindex(arena);
+    if (arena.map.published_blocks() == 0) ++empty;
+  }
   return empty;
 }
 
-void BlockAllocator::set_pins(ArenaNo n, std::span<const DeviceRange> ranges, bool partial) {
+// --- Snapshots
+
+void BlockAllocator::set_pins(ArenaNo n, const ArenaPins& pins, PinUpdate update) {
   OwnedArena& arena = at(n);
   const std::uint64_t before = arena.map.free_blocks();
-  if (!arena.closed()) free_ -= before;
-  arena.withholds = partial;
-  if (partial) {
-    for (const DeviceRange range : ranges) arena.map.pin(range);
+  if (update == PinUpdate::kAdd) {
+    for (const DeviceRange range : pins.ranges) arena.map.pin(range);
   } else {
-    arena.map.set_pins(ranges);
+    arena.map.set_pins(pins.ranges);
   }
-  if (!arena.closed()) free_ += arena.map.free_blocks();
-  if (on_free_ && arena.map.free_blocks() > before) on_free_(arena.map.span());
+  if (update == PinUpdate::kReplaceWithHolds) {
+    if (!pins.creation || pins.creation->at_r) drop_holds(n);
+    if (pins.creation) {
+      arena.lacks_pins_of = pins.creation->volume;
+      arena.hold = pins.creation->at_r ? Hold::kPublished : Hold::kFreed;
+      holding_.insert(n);
+      if (pins.creation->at_r)
+        for (const DeviceRange range : *pins.creation->at_r) arena.map.hold(range);
+    }
+  }
+  end_pin_change(arena, before);
+}
+
+// An arena may still hold the published blocks for an earlier snapshot, which does not suffice.
+void BlockAllocator::set_hold(Hold hold) {
+  hold_ = hold;
+  if (hold == Hold::kFreed)
+    for (const ArenaNo n : holding_) at(n).hold = hold;
+}
+
+void BlockAllocator::drop_holds(ArenaNo n) {
+  OwnedArena& arena = at(n);
+  const std::uint64_t before = arena.map.free_blocks();
+  arena.map.drop_holds();
+  arena.hold = Hold::kNothing;
+  arena.lacks_pins_of.reset();
+  holding_.erase(n);
+  end_pin_change(arena, before);
+}
+
+void BlockAllocator::end_pin_change(OwnedArena& arena, std::uint64_t free_before) {
+  reindex(arena);
+  if (on_free_ && arena.map.free_blocks() > free_before) on_free_(arena.map.span());
+}
+
+// Each block that was published at R is still published, or has been held since it was freed.
+void BlockAllocator::begin_hold(OwnedArena& arena) {
+  if (arena.hold >= hold_) return;
+  if (hold_ == Hold::kPublished) arena.map.hold_published();
+  arena.hold = hold_;
+  holding_.insert(arena.number);
 }
 
 // --- Blocks
@@ -110,12 +184,12 @@ std::vector<DeviceRange> BlockAllocator::allocate(std::uint64_t blocks, std::uin
     OwnedArena& arena = at(geometry_.arena_of(part.block));
     arena.unpublished += part.blocks;
     arena.last_used = tick_;
+    reindex(arena);
     left -= part.blocks;
     near = part.end();  // the run may continue in the next arena
     append_range(ranges, part);
   }
   reserved_ -= blocks;
-  free_ -= blocks;
   unpublished_ += blocks;
   return ranges;
 }
@@ -133,36 +207,23 @@ DeviceRange BlockAllocator::take_near(std::uint64_t blocks, std::uint64_t near) 
   if (near == 0 || near >= geometry_.visible_blocks()) return {};
   OwnedArena* arena = lookup(geometry_.arena_of(near));
   if (!arena || !arena->takes_allocations() || !arena->map.is_free(near)) return {};
+  const std::uint64_t least = std::min(blocks, kLongRunBlocks);
+  if (blocks >= kLargeRequestBlocks && arena->map.free_run(near, least) < least) return {};
   return arena->map.take_at(near, blocks);
 }
 
-// Takes a run of `blocks` if any arena has one, and otherwise the longest run.
+// Takes a run of `blocks` if any arena has one, and otherwise the longest run. The arena with the
+// shortest sufficient runs goes first, so that empty ones stay empty for as long as possible.
 DeviceRange BlockAllocator::take_anywhere(std::uint64_t blocks) {
-  const auto usable = [](const OwnedArena& arena) {
-    return arena.takes_allocations() && arena.map.free_blocks() > 0;
-  };
-  if (current_ && usable(*current_))
-    if (const DeviceRange run = current_->map.take_run(blocks); run.blocks > 0) return run;
-  for (const bool empty : {false, true}) {  // empty arenas stay empty for as long as possible
-    for (auto& [n, arena] : arenas_) {
-      if (is_current(arena) || arena.map.wholly_free() != empty || !usable(arena)) continue;
-      const DeviceRange run = arena.map.take_run(blocks);
-      if (run.blocks == 0) continue;
-      current_ = &arena;
-      return run;
-    }
+  if (by_run_bound_.empty()) stop_evacuating();
+  while (true) {
+    ETCFS_ASSERT(!by_run_bound_.empty());
+    const std::uint64_t length = std::min(blocks, by_run_bound_.rbegin()->first);
+    if (!current_ || current_->share.run_bound < length)
+      current_ = &at(by_run_bound_.lower_bound({length, ArenaNo{0}})->second);
+    if (const DeviceRange run = current_->map.take_run(length); run.blocks > 0) return run;
+    reindex(*current_);  // the search has lowered its bound
   }
-  OwnedArena* best = nullptr;
-  for (auto& [n, arena] : arenas_)
-    if (usable(arena) && (!best || arena.map.run_bound() > best->map.run_bound())) best = &arena;
-  if (!best) {
-    const auto evacuating = [](const auto& item) { return item.second.evacuating; };
-    ETCFS_ASSERT(std::any_of(arenas_.begin(), arenas_.end(), evacuating));
-    stop_evacuating();
-    return take_anywhere(blocks);
-  }
-  current_ = best;
-  return best->map.take_longest(blocks);
 }
 
 OwnedArena& BlockAllocator::leave_unpublished(DeviceRange part) {
@@ -177,20 +238,15 @@ void BlockAllocator::enter_pending(OwnedArena& arena, std::uint64_t blocks) {
   arena.pending += blocks;
   pending_ += blocks;
   arena.last_used = tick_;
-}
-
-// Every used block becomes allocatable again through this function.
-void BlockAllocator::make_free(OwnedArena& arena, DeviceRange part) {
-  const std::uint64_t before = arena.map.free_blocks();
-  arena.map.give_back(part);
-  if (!arena.closed()) free_ += arena.map.free_blocks() - before;
+  reindex(arena);
 }
 
 void BlockAllocator::unallocate(std::span<const DeviceRange> ranges) {
   geometry_.for_each_part(ranges, [&](ArenaNo, DeviceRange part) {
     OwnedArena& arena = leave_unpublished(part);
-    make_free(arena, part);  // at once, because no read has ever used these blocks
-    reopen(arena);           // the reservation depends on them
+    arena.map.give_back(part);  // at once, because no read has ever used these blocks
+    reopen(arena);              // the reservation depends on them
+    reindex(arena);
     reserved_ += part.blocks;
   });
 }
@@ -201,14 +257,17 @@ void BlockAllocator::abandon(DeviceRange part) {
 
 void BlockAllocator::publish(DeviceRange part) {
   OwnedArena& arena = leave_unpublished(part);
+  begin_hold(arena);
   arena.map.publish(part);
+  reindex(arena);
   arena.last_used = tick_;
 }
 
 bool BlockAllocator::unpublish(DeviceRange part) {
   OwnedArena& arena = at(geometry_.arena_of(part.block));
   if (!arena.map.all_published(part)) return false;
-  if (arena.withholds) arena.map.pin(part);
+  begin_hold(arena);
+  if (arena.hold == Hold::kFreed) arena.map.hold(part);
   arena.map.unpublish(part);
   enter_pending(arena, part.blocks);
   return true;
@@ -224,7 +283,8 @@ void BlockAllocator::leave_pending(DeviceRange part) {
   ETCFS_ASSERT(arena.pending >= part.blocks);
   arena.pending -= part.blocks;
   pending_ -= part.blocks;
-  make_free(arena, part);
+  arena.map.give_back(part);
+  reindex(arena);
 }
 
 void BlockAllocator::set_unwritten(DeviceRange range, bool unwritten) {
@@ -274,7 +334,7 @@ void BlockAllocator::begin_discard(DeviceRange part) {
   OwnedArena& arena = at(geometry_.arena_of(part.block));
   ETCFS_ASSERT(is_discardable(part) && (arena.closed() || has_spare(part.blocks)));
   arena.map.withdraw(part);
-  if (!arena.closed()) free_ -= part.blocks;
+  reindex(arena);
   arena.pending += part.blocks;
   pending_ += part.blocks;
 }

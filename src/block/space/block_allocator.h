@@ -11,6 +11,8 @@
 #include <cstdint>
 #include <functional>
 #include <map>
+#include <optional>
+#include <set>
 #include <span>
 #include <utility>
 #include <vector>
@@ -20,6 +22,23 @@
 #include "block/space/geometry.h"
 
 namespace etcfs::block {
+
+// What an arena withholds for the snapshot that is being created. R is that snapshot's revision.
+enum class Hold {
+  kNothing,
+  kFreed,      // every block that is freed, because R is not known
+  kPublished,  // at least the blocks that were published at R
+};
+
+// What snapshots need of an arena.
+struct ArenaPins {
+  struct Creation {
+    VolumeId volume;                               // 0: all volumes
+    std::optional<std::vector<DeviceRange>> at_r;  // the published blocks, if R is known
+  };
+  std::vector<DeviceRange> ranges;
+  std::optional<Creation> creation;  // whose pins may be missing
+};
 
 // Only BlockAllocator changes an OwnedArena. References are valid until remove().
 struct OwnedArena {
@@ -40,7 +59,15 @@ struct OwnedArena {
   bool evacuating = false;                     // gets allocations only if no other arena has room
   bool damaged = false;                        // quarantined: never reopens and takes no writes
 
-  bool withholds = false;  // pins every block that is freed
+  Hold hold = Hold::kNothing;
+  // The arena was loaded during the creation of a snapshot of this volume, and may lack its pins.
+  std::optional<VolumeId> lacks_pins_of;
+
+  // The arena's part in the allocator's sums and index.
+  struct Share {
+    std::uint64_t free = 0, unused = 0, empty = 0, run_bound = 0;
+    ContiguousBlocks contiguous{};
+  } share;
 
   bool closed() const { return state != State::kOpen; }
   bool takes_allocations() const { return !closed() && !evacuating; }
@@ -64,6 +91,7 @@ class BlockAllocator {
   // --- Arenas
   const std::map<ArenaNo, OwnedArena>& arenas() const { return arenas_; }
   const OwnedArena* find(ArenaNo n) const { return lookup(n); }
+  const std::set<ArenaNo>& closed() const { return closed_; }
   void add(ArenaNo n, ArenaMap map, Time now);
   void remove(ArenaNo n);
   void follow_growth();   // after Geometry::grow()
@@ -73,10 +101,17 @@ class BlockAllocator {
   void reopen_all();  // except damaged arenas
   // Closes the arena even if reservations depend on it. has_spare(0) is then false.
   void mark_damaged(ArenaNo n);
-  void start_evacuating(ArenaNo n) { at(n).evacuating = true; }
+  void start_evacuating(ArenaNo n);
   std::uint64_t stop_evacuating();  // returns how many of those arenas are empty now
-  // With `partial`, the ranges add to the present pins, and the arena withholds freed blocks.
-  void set_pins(ArenaNo n, std::span<const DeviceRange> ranges, bool partial);
+
+  // --- Snapshots
+  enum class PinUpdate { kAdd, kReplace, kReplaceWithHolds };  // only the last uses `creation`
+  void set_pins(ArenaNo n, const ArenaPins& pins, PinUpdate update);
+  // Takes effect in each arena at its next change, so that idle ones cost nothing. Lowering it
+  // frees no block; drop_holds() does.
+  void set_hold(Hold hold);
+  void drop_holds(ArenaNo n);
+  const std::set<ArenaNo>& holding() const { return holding_; }
 
   // The current arena is the first choice for the next allocation.
   bool is_current(const OwnedArena& arena) const { return &arena == current_; }
@@ -99,9 +134,12 @@ class BlockAllocator {
     return std::min(kMaxWatermark, geometry_.fs_blocks() / 16);
   }
   bool running_low() const { return !has_spare(low_watermark()); }
+  // In arenas that take allocations.
+  const ContiguousBlocks& contiguous_blocks() const { return contiguous_; }
 
   // --- Blocks. A `part` lies within one owned arena.
-  // Consumes a reservation, and requires has_spare(0). Starts at `near` if that block is free.
+  // Consumes a reservation, and requires has_spare(0). Starts at `near` if that block is free,
+  // unless a large request would get only a short run there.
   std::vector<DeviceRange> allocate(std::uint64_t blocks, std::uint64_t near);
   // Of the arena of `near` if possible, or else of the current one. 0 if neither has one.
   std::uint64_t last_free_block(std::uint64_t near) const;
@@ -116,6 +154,8 @@ class BlockAllocator {
   std::uint64_t reserved_blocks() const { return reserved_; }
   std::uint64_t unpublished_blocks() const { return unpublished_; }
   std::uint64_t pending_blocks() const { return pending_; }
+  std::uint64_t unused_blocks() const { return unused_; }  // see OwnedArena
+  std::uint64_t empty_arenas() const { return empty_; }
 
   // --- Device access
   enum class Data { kNew, kBuffered };  // kBuffered: accepted earlier, without a reservation
@@ -145,12 +185,20 @@ class BlockAllocator {
   OwnedArena& leave_unpublished(DeviceRange part);
   void enter_pending(OwnedArena& arena, std::uint64_t blocks);
   void leave_pending(DeviceRange part);
-  void make_free(OwnedArena& arena, DeviceRange part);
+  void begin_hold(OwnedArena& arena);  // before each change of the published blocks
+  void end_pin_change(OwnedArena& arena, std::uint64_t free_before);
+  void reindex(OwnedArena& arena);  // after each change of an arena
+  void set_share(OwnedArena& arena, const OwnedArena::Share& share);
   void reopen(OwnedArena& arena);
 
   const Geometry& geometry_;
   std::map<ArenaNo, OwnedArena> arenas_;
   std::vector<OwnedArena*> by_number_;
+  std::set<std::pair<std::uint64_t, ArenaNo>> by_run_bound_;  // the arenas that can allocate
+  std::set<ArenaNo> closed_, evacuating_, holding_;
+  Hold hold_ = Hold::kNothing;
+  ContiguousBlocks contiguous_{};
+  std::uint64_t unused_ = 0, empty_ = 0;
   std::function<void(DeviceRange)> on_free_;
   OwnedArena* current_ = nullptr;
   std::uint64_t free_ = 0, reserved_ = 0, unpublished_ = 0, pending_ = 0;

@@ -185,7 +185,8 @@ TEST(FreeMapStore, FreeOfAnUnusedBlockQuarantinesTheArena) {
     a.commit(std::move(step));
     EXPECT_TRUE(a.directory.damaged().contains(kOne));
     ASSERT_TRUE(b.directory.refresh());
-    EXPECT_EQ(b.maps.load(kOne)->published_blocks(), 10u);
+    const auto map = b.session.read(prefix_range(kKeys.arena_map(kOne)));
+    EXPECT_EQ(b.maps.decode(kOne, map->kvs)->published_blocks(), 10u);
     EXPECT_EQ(b.directory.record(kOne).summary.used_blocks, 11u);
   });
 }
@@ -225,7 +226,8 @@ TEST(FreedInbox, MergesAHeldKeyOnceAndOnlyAfterItsRename) {
     meta::Step step;
     b.frees.free(step, a.publish());
     b.commit(std::move(step));
-    ASSERT_TRUE(a.inbox.load(kOne));
+    a.inbox.open(kOne);
+    ASSERT_TRUE(a.inbox.reload_all());
     a.inbox.merge_all();
     EXPECT_TRUE(a.inbox.has_keys(kOne));
     b.frees.end_io(read);
@@ -316,7 +318,7 @@ TEST(WatchThrottle, PausesOnlyWhileFreesAreFrequentAndNoNodeIsShortOfSpace) {
   WatchThrottle throttle;
   Time now = Time{} + 1s;
   const auto free_every = [&](Nanos interval) {
-    for (int i = 0; i < 8; ++i) throttle.note_freed(now += interval);
+    for (int i = 0; i < 8; ++i) throttle.note_batch(now += interval);
     return throttle.is_busy(now);
   };
   EXPECT_FALSE(free_every(50ms));

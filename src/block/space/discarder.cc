@@ -4,6 +4,7 @@
 #include <utility>
 
 #include "base/log.h"
+#include "rt/pacer.h"
 
 namespace etcfs::block {
 namespace {
@@ -40,8 +41,10 @@ Result<std::uint64_t> Discarder::discard_arena(ArenaNo n) {
 Result<std::uint64_t> Discarder::discard_units(DeviceRange within, Time noted_by,
                                                const std::function<bool()>& stop) {
   std::uint64_t blocks = 0;
+  rt::Pacer pacer;
   auto next = units_.lower_bound(within.block / unit_blocks_);
   while (next != units_.end() && next->first * unit_blocks_ < within.end() && !stop()) {
+    pacer.step();  // other fibers only add units
     const DeviceRange run = take_run(next, noted_by);
     if (run.blocks == 0) continue;
     ETCFS_CHECK(discard(run));

@@ -24,19 +24,17 @@ bool set_mutation(meta::Step& step, std::string key, std::optional<std::string> 
 
 }  // namespace
 
-Result<ArenaMap> FreeMapStore::load(ArenaNo n) {
+Result<ArenaMap> FreeMapStore::decode(ArenaNo n, std::span<const meta::KeyValue> chunks) {
   ArenaMap map(geometry_.visible_span(n));
-  ETCFS_TRY(auto chunks, session_.read(prefix_range(session_.keys().arena_map(n))));
   meta::FullChunks list;
-  if (!chunks.kvs.empty() &&
-      chunks.kvs.back().key == session_.keys().amap(n, meta::kFullChunkList)) {
-    ETCFS_TRY(list, meta::decode_full_chunks(chunks.kvs.back().value));
-    chunks.kvs.pop_back();
+  if (!chunks.empty() && chunks.back().key == session_.keys().amap(n, meta::kFullChunkList)) {
+    ETCFS_TRY(list, meta::decode_full_chunks(chunks.back().value));
+    chunks = chunks.first(chunks.size() - 1);
     start_listing();  // the list must be kept current, even if the watch of `super` is late
     for (std::uint32_t c = 0; c < list.size(); ++c)
       if (list[c]) ETCFS_CHECK(map.load_chunk(c, meta::full_chunk_bits()));
   }
-  for (const meta::KeyValue& stored : chunks.kvs) {
+  for (const meta::KeyValue& stored : chunks) {
     const auto key = session_.keys().parse_amap(stored.key);
     if (!key) return Reason::kCorrupt;
     ETCFS_TRY(const std::string bits, meta::decode_amap(stored.value));
@@ -73,13 +71,8 @@ void FreeMapStore::compact() {
   }
 }
 
-Result<ArenaPins> FreeMapStore::load_pins(ArenaNo n, KnownPins* known) const {
-  return read_pins(session_, geometry_.visible_span(n), n, known);
-}
-
-void FreeMapStore::set_pins(ArenaNo n, const ArenaPins& pins, std::uint64_t retained) {
-  allocator_.set_pins(n, pins.ranges, pins.partial);
-  if (allocator_.find(n)->map.retained_blocks() == retained) return;
+void FreeMapStore::store_retained(ArenaNo n, std::uint64_t stored) {
+  if (allocator_.find(n)->map.retained_blocks() == stored) return;
   meta::Step step;
   put_summary(step, n);
   session_.stream().append(std::move(step));
@@ -147,7 +140,8 @@ void FreeMapStore::put_chunks(meta::Step& step, ArenaNo n, DeviceRange changed) 
   const ArenaMap& map = allocator_.find(n)->map;
   for (std::uint32_t c = map.chunk_of(changed.block); c <= map.chunk_of(changed.end() - 1); ++c) {
     std::optional<std::string> value;
-    if (!map.chunk_empty(c) && !lists(map, c)) value = meta::encode_amap(map.chunk_bits(c));
+    if (!map.chunk_empty(c) && !lists(map, c))
+      value = meta::encode_chunk(map.chunk_bits(c), features_);
     if (set_mutation(step, session_.keys().amap(n, c), std::move(value)))
       assert_not_in_other_step(n, c);
   }

@@ -12,7 +12,6 @@
 #include <vector>
 
 #include "block/space/arena_directory.h"
-#include "block/space/arena_pins.h"
 #include "block/space/block_allocator.h"
 #include "block/space/session.h"
 #include "meta/schema/free_map.h"
@@ -32,12 +31,10 @@ class FreeMapStore {
         allocator_(allocator),
         directory_(directory) {}
 
-  // These two block, and return kCorrupt if a record does not decode.
-  Result<ArenaMap> load(ArenaNo n);
-  Result<ArenaPins> load_pins(ArenaNo n, KnownPins* known = nullptr) const;
+  Result<ArenaMap> decode(ArenaNo n, std::span<const meta::KeyValue> chunks);  // or kCorrupt
 
-  // Applies them to an owned arena, and appends a step if its summary no longer counts `retained`.
-  void set_pins(ArenaNo n, const ArenaPins& pins, std::uint64_t retained);
+  // After a change of pins: appends a step unless the arena retains as many blocks as `stored`.
+  void store_retained(ArenaNo n, std::uint64_t stored);
   void publish(meta::Step& step, std::span<const DeviceRange> ranges);
   // Makes blocks of one arena pending. If the map shows any of them as free, quarantines the arena
   // instead and returns false.
@@ -45,6 +42,7 @@ class FreeMapStore {
   void quarantine(meta::Step& step, ArenaNo n);
   std::size_t keys_touched(std::span<const DeviceRange> ranges) const;
 
+  void set_features(std::uint64_t features) { features_ = features; }
   // The feature `full-chunks` is on: from now on, full chunks are listed and have no keys.
   void start_listing();
   // Deletes the keys that full chunks of owned arenas had before. Blocks, and requires the lock of
@@ -65,6 +63,7 @@ class FreeMapStore {
   const Geometry& geometry_;
   BlockAllocator& allocator_;
   ArenaDirectory& directory_;
+  std::uint64_t features_ = 0;
   bool listing_ = false;
   std::set<ArenaNo> uncompacted_;  // may have keys for full chunks
   // The chunks put into any step since the stream took step `appended_`.

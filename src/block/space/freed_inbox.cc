@@ -4,7 +4,6 @@
 #include <utility>
 
 #include "base/log.h"
-#include "meta/paged_range.h"
 
 namespace etcfs::block {
 namespace {
@@ -12,6 +11,7 @@ namespace {
 constexpr std::int64_t kLoadPageKeys = 500;
 constexpr std::size_t kMaxMergeMutations = 64;
 constexpr std::size_t kMutationsPerChunk = meta::kKeysPerMapChunk + 1;  // and the freed/ key
+constexpr unsigned kMergesPerYield = 16;
 constexpr Nanos kHolderCheckDelay = 2s;
 
 }  // namespace
@@ -23,6 +23,7 @@ bool FreedInbox::apply(ArenaNo n, const meta::WatchEvent& event) {
   const Revision at = event.kv.mod_revision;
   if (!box.loading && at <= box.loaded_at) return false;
   if (event.type == meta::WatchEvent::Type::kPut) {
+    filled_.insert(n);
     box.keys[event.kv.key] = {event.kv.value, at, rt::now()};
   } else if (box.loading) {
     box.keys[event.kv.key] = {std::nullopt, at, rt::now()};
@@ -38,54 +39,49 @@ bool FreedInbox::has_keys(ArenaNo n) const {
 }
 
 bool FreedInbox::merges_pending() const {
-  for (const auto& [n, box] : boxes_)
-    if (allocator_.find(n) && !box.loading && !box.keys.empty()) return true;
-  return false;
+  return std::ranges::any_of(filled_, [this](ArenaNo n) {
+    return allocator_.find(n) && has_keys(n) && !boxes_.at(n).loading;
+  });
 }
 
-// Reads all of freed/<n>/ at one revision.
-Result<meta::RangeReply> FreedInbox::read_keys(ArenaNo n) const {
-  meta::RangeReply all;
-  meta::PagedRange pages(prefix_range(session_.keys().arena_freed(n), kLoadPageKeys));
-  while (!pages.done()) {
-    ETCFS_TRY(meta::RangeReply page, session_.read(pages.request(), all.revision));
-    if (all.revision == Revision{}) all.revision = page.revision;
-    pages.advance(page);
-    for (meta::KeyValue& stored : page.kvs) all.kvs.push_back(std::move(stored));
-  }
-  return all;
-}
-
-Result<void> FreedInbox::load(ArenaNo n) {
-  Result<meta::RangeReply> all = read_keys(n);
-  while (!all && all.error() == Reason::kCompacted) all = read_keys(n);
-  if (!all) return all.error();
+void FreedInbox::load(ArenaNo n, meta::RangeReply keys) {
   Box& box = boxes_[n];
-  std::erase_if(box.keys, [&](const auto& item) { return item.second.revision <= all->revision; });
-  const Time now = rt::now();
-  for (meta::KeyValue& stored : all->kvs)  // later watch events take precedence
-    box.keys.try_emplace(stored.key, Key{std::move(stored.value), stored.mod_revision, now});
+  std::erase_if(box.keys, [&](const auto& item) { return item.second.revision <= keys.revision; });
+  for (meta::KeyValue& stored : keys.kvs)  // later watch events take precedence
+    box.keys.try_emplace(stored.key, Key{std::move(stored.value), stored.mod_revision, rt::now()});
   std::erase_if(box.keys, [](const auto& item) { return !item.second.value; });
-  box.loaded_at = all->revision;
+  box.loaded_at = keys.revision;
   box.loading = false;
-  return {};
+  if (!box.keys.empty()) filled_.insert(n);
 }
 
 Result<void> FreedInbox::reload_all() {
   ETCFS_CHECK(session_.stream().sync());  // every key that etcd has after this is unmerged
-  for (auto& [n, box] : boxes_) {
-    box.loading = true;
-    ETCFS_CHECK(load(n));
+  for (auto& [n, box] : boxes_) box.loading = true;
+  ETCFS_TRY(auto all,
+            session_.read_each({prefix_range(session_.keys().all("freed"), kLoadPageKeys)}));
+  std::map<ArenaNo, std::vector<meta::KeyValue>> by_arena;
+  for (meta::KeyValue& stored : all[0].kvs)
+    if (const auto key = session_.keys().parse_freed(stored.key))
+      by_arena[key->arena].push_back(std::move(stored));
+  for (const auto& [n, box] : boxes_) {
+    meta::RangeReply keys{.revision = all[0].revision};
+    if (auto found = by_arena.extract(n)) keys.kvs = std::move(found.mapped());
+    load(n, std::move(keys));
   }
   return {};
 }
 
 void FreedInbox::merge_all() {
-  for (const auto& [n, arena] : allocator_.arenas()) {
-    while (has_keys(n) && !boxes_[n].loading) {
+  unsigned merges = 0;
+  for (auto next = filled_.begin(); next != filled_.end();) {
+    const ArenaNo n = *next;
+    while (allocator_.find(n) && has_keys(n) && !boxes_[n].loading) {
       if (!session_.stream().wait_room() || !session_.usable()) return;
-      if (!merge_one_step(arena, boxes_[n])) break;
+      if (!merge_one_step(*allocator_.find(n), boxes_[n])) break;
+      if (++merges % kMergesPerYield == 0) rt::yield_to_all();
     }
+    next = has_keys(n) ? std::next(next) : filled_.erase(next);
   }
 }
 
@@ -159,8 +155,8 @@ bool FreedInbox::has_ended(const KeyHolder& holder, std::map<NodeName, Epoch>& k
 // An ended epoch may still have reads in flight, but it no longer returns their data to anyone.
 bool FreedInbox::expire_held_keys() {
   std::vector<std::pair<ArenaNo, std::string>> overdue;
-  for (const auto& [n, box] : boxes_)
-    for (const auto& [name, key] : box.keys)
+  for (const ArenaNo n : filled_)
+    for (const auto& [name, key] : boxes_[n].keys)
       if (is_held(name, key) && key.value && key.seen_at + kHolderCheckDelay <= rt::now())
         overdue.emplace_back(n, name);
   bool any = false;

@@ -26,14 +26,17 @@ class FreedInbox {
       : session_(session), geometry_(geometry), allocator_(allocator), maps_(maps), frees_(frees) {}
 
   void open(ArenaNo n) { boxes_[n] = {}; }  // starts to collect watch events
-  void close(ArenaNo n) { boxes_.erase(n); }
+  void close(ArenaNo n) {
+    boxes_.erase(n);
+    filled_.erase(n);
+  }
+  void load(ArenaNo n, meta::RangeReply keys);           // all of freed/<n>/, read after open()
   bool apply(ArenaNo n, const meta::WatchEvent& event);  // returns whether the event is relevant
   bool has_keys(ArenaNo n) const;
   bool merges_pending() const;
   bool had_damaged_key(ArenaNo n) const { return with_damaged_key_.contains(n); }
 
   // These functions block.
-  Result<void> load(ArenaNo n);
   Result<void> reload_all();  // after the watch has lost events
   void merge_all();
   // Makes held keys mergeable if their holder's epoch has ended. Returns whether there were any.
@@ -63,7 +66,6 @@ class FreedInbox {
   static bool is_held(const std::string& name, const Key& key) {
     return name.ends_with(kHeldKeySuffix) && !key.holder_ended;
   }
-  Result<meta::RangeReply> read_keys(ArenaNo n) const;
   bool merge_one_step(const OwnedArena& arena, Box& box);
   void merge_key(Merge& merge, const OwnedArena& arena, const std::string& name,
                  std::span<const DeviceRange> ranges);
@@ -75,6 +77,7 @@ class FreedInbox {
   FreeMapStore& maps_;
   DeferredFree& frees_;
   std::map<ArenaNo, Box> boxes_;
+  std::set<ArenaNo> filled_;            // includes each box that has keys
   std::set<ArenaNo> with_damaged_key_;  // such a key stays in etcd
 };
 

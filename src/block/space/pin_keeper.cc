@@ -4,76 +4,133 @@
 #include <mutex>
 
 namespace etcfs::block {
-namespace {
 
-// Beyond this, reading the records again costs little for the memory that it saves.
-constexpr std::uint64_t kKnownRunsPerRecord = 16;
-
-}  // namespace
-
-// The lock waits for a claim that read its pins before the intent existed.
-void PinKeeper::withhold_frees() {
+// The lock waits for a claim that has read an earlier intent.
+void PinKeeper::withhold_frees(bool revision_known) {
   const auto locked = ownership_.lock();
-  for (const auto& [n, arena] : allocator_.arenas())
-    maps_.set_pins(n, {.partial = true}, arena.map.retained_blocks());
+  allocator_.set_hold(revision_known ? Hold::kPublished : Hold::kFreed);
+}
+
+// An arena that lacks pins belongs to a later creation, because reload() has read it again.
+Result<void> PinKeeper::stop_withholding() {
+  allocator_.set_hold(Hold::kNothing);
+  for (const ArenaNo n : std::set(allocator_.holding())) {
+    rt::yield_to_all();
+    ETCFS_CHECK(session_.usable());
+    const OwnedArena* arena = allocator_.find(n);
+    if (!arena || arena->lacks_pins_of) continue;
+    const std::uint64_t retained = arena->map.retained_blocks();
+    allocator_.drop_holds(n);
+    maps_.store_retained(n, retained);
+  }
+  return {};
 }
 
 // An arena that is claimed meanwhile reads its own pins.
-Result<void> PinKeeper::reload(bool only_added) {
-  auto before = std::exchange(known_, {});
-  if (!only_added) before.clear();
+Result<void> PinKeeper::reload(const PinChange& change) {
   ++reloads_;
   pins_exist_.reset();
-  for (ArenaNo n{0};; ++n.v) {
-    const auto locked = ownership_.lock();
-    const auto next = allocator_.arenas().lower_bound(n);
-    if (next == allocator_.arenas().end()) return {};
-    n = next->first;
-    const std::pair claim(n, next->second.claimed_at);
-    KnownPins known = std::move(before[claim]);
-    const Result<ArenaPins> pins = maps_.load_pins(n, &known);
-    ETCFS_CHECK(session_.usable());
-    if (pins) {
-      if (known.blocks.runs() <= kKnownRunsPerRecord * known.records)
-        known_[claim] = std::move(known);
-      maps_.set_pins(n, *pins, next->second.map.retained_blocks());
-      continue;
+  ETCFS_CHECK(load_inherited());
+  std::set<ArenaNo> changed, incomplete;
+  {
+    const auto locked = ownership_.lock();  // waits for a claim that has read older pins
+    if (change.arenas) {
+      for (const ArenaNo n : *change.arenas)
+        if (allocator_.find(n)) changed.insert(changed.end(), n);
+    } else {
+      for (const auto& [n, arena] : allocator_.arenas()) changed.insert(changed.end(), n);
     }
-    directory_.report_damage(n, "the pins do not decode");
-    meta::Step step;
-    maps_.quarantine(step, n);
-    session_.stream().append(std::move(step));
+    for (const ArenaNo n : allocator_.holding()) {
+      if (!allocator_.find(n)->lacks_pins_of) continue;
+      incomplete.insert(n);
+      changed.erase(n);
+    }
   }
+  ETCFS_CHECK(read_again(std::move(incomplete), {.creation = true}));
+  return read_again(std::move(changed), {.oldest = change.created});
+}
+
+// No other node recounts the arenas of a live epoch.
+Result<void> PinKeeper::load_inherited() {
+  std::set<ArenaNo> retaining;
+  for (const ArenaNo n : ownership_.inherited())
+    if (directory_.record(n).summary.retained_blocks > 0) retaining.insert(retaining.end(), n);
+  while (!retaining.empty()) {
+    const auto locked = ownership_.lock();
+    std::set<ArenaNo> batch;
+    for (const ArenaNo n : take_batch(retaining, session_.batch_size(kRangesPerArena)))
+      if (ownership_.inherited().contains(n)) batch.insert(n);
+    ETCFS_CHECK(ownership_.claim_each(std::move(batch)));
+  }
+  return {};
+}
+
+Result<void> PinKeeper::read_again(std::set<ArenaNo> arenas, const ArenaQuery& query) {
+  using enum BlockAllocator::PinUpdate;
+  auto update = query.oldest ? kAdd : kReplace;
+  if (query.creation) update = kReplaceWithHolds;
+  while (!arenas.empty()) {
+    const auto locked = ownership_.lock();
+    std::vector<ArenaNo> batch = take_batch(arenas, session_.batch_size(kRangesPerArena));
+    std::erase_if(batch, [this](ArenaNo n) { return !allocator_.find(n); });
+    ETCFS_TRY(const auto all, read_arenas(session_, geometry_, batch, query));
+    for (const ArenaRecords& records : all) {
+      rt::yield_to_all();
+      ETCFS_CHECK(session_.usable());
+      const ArenaNo n = records.number;
+      if (records.pins) {
+        const std::uint64_t retained = allocator_.find(n)->map.retained_blocks();
+        allocator_.set_pins(n, *records.pins, update);
+        maps_.store_retained(n, retained);
+        continue;
+      }
+      directory_.report_damage(n, "the pins do not decode");
+      meta::Step step;
+      maps_.quarantine(step, n);
+      session_.stream().append(std::move(step));
+    }
+  }
+  return {};
 }
 
 // A recount of all arenas also serves those that were waiting when it began.
-Result<void> PinKeeper::recount_unowned(Revision since) {
+Result<void> PinKeeper::recount_unowned(Revision since,
+                                        const std::optional<std::set<ArenaNo>>& arenas) {
   const std::uint64_t earlier = recounts_begun_;
   const std::lock_guard one_at_a_time(recounting_);
   if (last_full_recount_ > earlier) return {};
   const std::uint64_t number = ++recounts_begun_;
-  ETCFS_CHECK(recount_changed(since));
-  if (since == Revision{}) last_full_recount_ = number;
+  ETCFS_CHECK(recount_changed(since, arenas));
+  if (since == Revision{} && !arenas) last_full_recount_ = number;
   return {};
 }
 
-Result<void> PinKeeper::recount_changed(Revision since) {
+Result<void> PinKeeper::recount_changed(Revision since,
+                                        const std::optional<std::set<ArenaNo>>& arenas) {
   ETCFS_TRY(const auto epochs, read_epochs());
   ETCFS_CHECK(directory_.refresh());
-  for (ArenaNo n{0}; geometry_.exists(n); ++n.v) {
-    for (EtcdBackoff backoff;; backoff.wait()) {
-      const ArenaDirectory::Record record = directory_.record(n);
-      const auto owner = epochs.find(record.summary.owner);
-      const bool ended = owner != epochs.end() && record.summary.owner_epoch < owner->second;
-      if (!record.summary.owner.empty() && !ended) break;
-      if (record.summary.retained_blocks == 0 || record.modified <= since) break;
-      if (!geometry_.fully_visible(n) || directory_.damaged().contains(n)) break;
-      ETCFS_TRY(const bool done, recount(n, record));
+  const auto exempt = [&](ArenaNo n) {
+    const ArenaDirectory::Record& record = directory_.record(n);
+    if (record.summary.retained_blocks == 0 || record.modified <= since) return true;
+    if (arenas && !arenas->contains(n)) return true;
+    if (!geometry_.fully_visible(n) || directory_.damaged().contains(n)) return true;
+    if (ownership_.is_releasing(n)) return true;  // after this node's own recount
+    const auto owner = epochs.find(record.summary.owner);
+    const bool ended = owner != epochs.end() && record.summary.owner_epoch < owner->second;
+    return !record.summary.owner.empty() && !ended;
+  };
+  for (ArenaNo n{0}; geometry_.exists(n);) {
+    std::vector<ArenaNo> batch;
+    for (; geometry_.exists(n) && batch.size() < session_.batch_size(kRangesPerArena); ++n.v)
+      if (!exempt(n)) batch.push_back(n);
+    for (EtcdBackoff backoff; !batch.empty(); std::erase_if(batch, exempt)) {
+      ETCFS_TRY(const bool done, recount(batch));
+      ETCFS_CHECK(directory_.refresh({batch.begin(), batch.end()}));
       if (done) break;
-      ETCFS_CHECK(directory_.refresh());
+      backoff.wait();
     }
   }
-  return directory_.refresh();
+  return {};
 }
 
 Result<std::map<NodeName, Epoch>> PinKeeper::read_epochs() const {
@@ -85,21 +142,29 @@ Result<std::map<NodeName, Epoch>> PinKeeper::read_epochs() const {
   return epochs;
 }
 
-// Returns false if the summary may have changed meanwhile.
-Result<bool> PinKeeper::recount(ArenaNo n, ArenaDirectory::Record record) const {
-  Result<ArenaMap> map = maps_.load(n);
-  const Result<ArenaPins> pins = maps_.load_pins(n);
-  ETCFS_CHECK(session_.usable());
-  if (!map || !pins) return true;  // the next claim quarantines the arena
-  map->set_pins(pins->ranges);
-  if (std::exchange(record.summary.retained_blocks, map->retained_blocks()) ==
-      map->retained_blocks())
-    return true;
-  const std::string key = session_.keys().arena(n);
-  const meta::TxnOutcome outcome = session_.kv().txn(
-      {.compares = {session_.guard().compare(), {.key = key, .number = record.modified.v}},
-       .success = {meta::PutOp{key, meta::encode(record.summary)}}},
-      SpaceSession::deadline());
+// Returns false if a summary may have changed meanwhile.
+Result<bool> PinKeeper::recount(std::span<const ArenaNo> arenas) const {
+  std::map<ArenaNo, ArenaDirectory::Record> expected;
+  for (const ArenaNo n : arenas) expected[n] = directory_.record(n);
+  ETCFS_TRY(const auto all,
+            read_arenas(session_, geometry_, arenas, {.map = true, .creation = true}));
+  meta::Txn txn{.compares = {session_.guard().compare()}};
+  for (const ArenaRecords& records : all) {
+    rt::yield_to_all();
+    Result<ArenaMap> map = maps_.decode(records.number, records.map.kvs);
+    if (!map || !records.pins) continue;  // the next claim quarantines the arena
+    map->set_pins(records.pins->ranges);
+    if (const auto& creation = records.pins->creation; creation && creation->at_r)
+      for (const DeviceRange range : *creation->at_r) map->hold(range);
+    ArenaDirectory::Record& record = expected[records.number];
+    if (record.summary.retained_blocks == map->retained_blocks()) continue;
+    record.summary.retained_blocks = map->retained_blocks();
+    const std::string key = session_.keys().arena(records.number);
+    txn.compares.push_back({.key = key, .number = record.modified.v});
+    txn.success.emplace_back(meta::PutOp{key, meta::encode(record.summary)});
+  }
+  if (txn.success.empty()) return true;
+  const meta::TxnOutcome outcome = session_.kv().txn(txn, SpaceSession::deadline());
   return outcome.done() && outcome.reply.succeeded;
 }
 
@@ -119,8 +184,10 @@ Result<bool> PinKeeper::any_pinned(std::span<const DeviceRange> ranges) {
     if (!geometry_.exists(n) || !geometry_.fully_visible(n)) continue;
     std::optional<ArenaMap> foreign;
     if (!allocator_.find(n)) {
-      ETCFS_TRY(const ArenaPins pins, maps_.load_pins(n));
-      foreign.emplace(geometry_.span(n)).set_pins(pins.ranges);
+      ETCFS_TRY(const auto records, read_arenas(session_, geometry_, {&n, 1}, {}));
+      const std::optional<ArenaPins>& pins = records[0].pins;
+      if (!pins) return Reason::kCorrupt;
+      foreign.emplace(geometry_.span(n)).set_pins(pins->ranges);
     }
     const ArenaMap& map = foreign ? *foreign : allocator_.find(n)->map;
     bool any = false;

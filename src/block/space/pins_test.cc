@@ -29,10 +29,27 @@ TEST(SpacePins, AnArenaLoadedBeforeThePinsTakesNoWriteInPlace) {
     DeviceRange file = a.take(4).at(0);
     a.create(1, {file});
     ASSERT_TRUE(w.server.txn({.success = {meta::DeleteOp{kVolumeKeys.intent()}}}).done());
-    EXPECT_TRUE(a.space.snapshot_protects(file, false));
-    EXPECT_TRUE(a.space.snapshot_protects(file, true));
+    EXPECT_TRUE(a.space.snapshot_protects(file, false, {}));
+    EXPECT_TRUE(a.space.snapshot_protects(file, true, {}));
     ASSERT_TRUE(a.space.reload_pins());
-    EXPECT_FALSE(a.space.snapshot_protects(file, false));
+    EXPECT_FALSE(a.space.snapshot_protects(file, false, {}));
+  });
+}
+
+TEST(SpacePins, AnArenaLoadedForAnAbortedSnapshotWithholdsForTheNext) {
+  World w(1);
+  w.run([&] {
+    put_intent(w, true);
+    Node a(w, "a");
+    a.start();
+    const auto file = a.take(4);
+    a.create(1, file);
+    a.space.withhold_frees(false);
+    a.space.withhold_frees(true);
+    a.remove(1, file);
+    ASSERT_TRUE(a.stream.sync());
+    EXPECT_EQ(
+        w.arena(static_cast<std::uint32_t>(file[0].block / kArenaChunkBlocks)).retained_blocks, 4U);
   });
 }
 
@@ -46,12 +63,14 @@ TEST(Space, ARecountDoesNotKeepAReturningNodeFromItsArena) {
     w.raise_epoch("a");
     for (const std::uint32_t n : {1, 2, 3}) put_arena(n);
     rt::Group recounter(w.runtime);
-    w.server.set_observer([&](const meta::WatchEvent& event) {
-      if (event.kv.key == kKeys.arena(ArenaNo{1})) recounter.spawn([&] { put_arena(3); });
+    recounter.spawn([&] {  // between the node's read of the summaries and its claim
+      for (const auto before = w.server.bytes_read(); w.server.bytes_read() == before;)
+        rt::sleep_for(10us);
+      put_arena(3);
     });
     Node a(w, "a");
     a.start({Epoch{1}});
-    w.server.set_observer({});
+    recounter.wait();
     EXPECT_EQ(w.arena(3).owner_epoch, Epoch{2});
   });
 }

@@ -5,8 +5,10 @@
 #include <algorithm>
 #include <functional>
 #include <memory>
+#include <set>
 #include <string>
 #include <utility>
+#include <vector>
 
 #include "meta/commit_stream.h"
 #include "meta/guard.h"
@@ -71,6 +73,18 @@ class SpaceSession {
     }
   }
 
+  // Reads all keys of the ranges at one revision. That takes one request unless a range has more
+  // keys than its `limit`. Blocks.
+  Result<std::vector<meta::RangeReply>> read_each(const std::vector<meta::RangeOp>& ops) const;
+  // Sends a transaction until its outcome is known, so a repetition must be harmless. Blocks.
+  Result<meta::TxnReply> send(const meta::Txn& txn) const;
+  // How many arenas fit into one transaction.
+  std::size_t batch_size(std::size_t ops_per_arena = 1) const {
+    constexpr std::size_t kMaxOps = 121;
+    return std::max<std::size_t>((std::min(stream_.limits().txn_ops, kMaxOps) - 1) / ops_per_arena,
+                                 1);
+  }
+
   // Adds `fn` to the step's commit callbacks. It is skipped if the stream has outlived the session.
   template <class Fn>
   void on_commit(meta::Step& step, Fn fn) const {
@@ -93,6 +107,14 @@ class SpaceSession {
 
 inline meta::RangeOp prefix_range(const std::string& prefix, std::int64_t limit = 0) {
   return {prefix, meta::prefix_end(prefix), limit};
+}
+
+// Removes and returns the lowest `count` arenas.
+inline std::vector<ArenaNo> take_batch(std::set<ArenaNo>& arenas, std::size_t count) {
+  std::vector<ArenaNo> batch;
+  while (!arenas.empty() && batch.size() < count)
+    batch.push_back(arenas.extract(arenas.begin()).value());
+  return batch;
 }
 
 class Wakeup {

@@ -109,11 +109,9 @@ Result<SpaceRequester::Progress> SpaceRequester::await_progress(std::uint64_t bl
 }
 
 bool SpaceRequester::owners_replied(Revision request, const RequestQueue::Replies& replies) const {
-  for (const auto& [summary, modified] : directory_.records())
-    if (!summary.owner.empty() &&
-        queue_.reply_due(summary.owner, summary.owner_epoch, request, replies))
-      return false;
-  return true;
+  return std::ranges::none_of(directory_.owners(), [&](const auto& item) {
+    return queue_.reply_due(item.first.first, item.first.second, request, replies);
+  });
 }
 
 // The caller holds request_mutex_ and withdraws the request.
@@ -167,12 +165,14 @@ Result<void> SpaceRequester::request_arenas(std::span<const DeviceRange> ranges,
   const std::lock_guard requesting(request_mutex_);
   for (const ArenaNo n : geometry_.arenas_of(ranges)) {
     if (!geometry_.exists(n) || directory_.damaged().contains(n) || allocator_.find(n)) continue;
+    const DeviceRange span = geometry_.span(n);
+    if (ownership_.claimable(n)) ETCFS_CHECK(ownership_.take_over({&span, 1}));  // released since
     const meta::Arena& summary = directory_.record(n).summary;
-    if (summary.owner.empty() || directory_.awaits_fencing(summary)) continue;
+    if (summary.owner.empty() || allocator_.find(n) || directory_.awaits_fencing(summary)) continue;
     const Members owner{{summary.owner, summary.owner_epoch}};
     const Result<void> replied = submit_and_wait(SpaceRequest::kArenaFlag | n.v, owner, timeout);
     const Result<bool> taken =
-        replied ? ownership_.take_over(ranges) : Result<bool>(replied.error());
+        replied ? ownership_.take_over({&span, 1}) : Result<bool>(replied.error());
     queue_.withdraw();
     ETCFS_CHECK(taken);
   }

@@ -1,5 +1,5 @@
-// WatchThrottle: decides when to pause the watch on freed/. Every node receives every key, which
-// costs a message per commit and node while files are overwritten from several nodes. After a
+// WatchThrottle: decides when to pause a watch on freed/ or arena/. Every node receives every key,
+// which costs a message per commit and node while files are overwritten from several nodes. After a
 // pause, etcd delivers the same events in one batch.
 #pragma once
 
@@ -11,7 +11,7 @@ class WatchThrottle {
  public:
   static constexpr Nanos kPause = 100ms;
 
-  void note_freed(Time now) {
+  void note_batch(Time now) {
     if (now >= window_ + kWindow) {
       window_ = now;
       batches_ = 0;

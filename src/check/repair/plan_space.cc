@@ -305,7 +305,7 @@ bool rebuild_map(Draft& draft, const BlockSet& used, ArenaNo n,
       if (may_list && chunk < list.size() && bits == meta::full_chunk_bits())
         list.set(chunk);
       else if (bits.find_first_not_of('\0') != std::string::npos)
-        value = meta::encode_amap(bits);
+        value = meta::encode_chunk(bits, image.super->incompatible_features);
     }
     draft.change(Stage::kMaps, key, std::move(value));
     changed = true;

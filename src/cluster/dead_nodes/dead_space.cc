@@ -6,6 +6,7 @@
 #include "base/log.h"
 #include "base/metrics.h"
 #include "block/arena.h"
+#include "block/summary_scan.h"
 #include "meta/paged_range.h"
 
 namespace etcfs::cluster {
@@ -26,19 +27,20 @@ Result<DeadSpaceByNode> load_dead_space(meta::Kv& kv, const meta::Keys& keys,
                                         Time deadline) {
   DeadSpaceByNode dead;
   std::map<ArenaNo, NodeName> owners;
-  ETCFS_TRY(const meta::RangeReply arenas, kv.range(all_of(keys, "arena"), at, deadline));
-  for (const meta::KeyValue& item : arenas.kvs) {
-    const auto number = keys.parse_arena(item.key);
+  block::SummaryScan scan{.at = at};
+  scan.read = [&](const meta::RangeOp& op, Revision of) { return kv.range(op, of, deadline); };
+  scan.visit = [&](ArenaNo number, const meta::KeyValue& item) {
     const auto arena = meta::decode_arena(item.value);
-    if (!number || number->v >= super.arenas() || !arena || arena->owner.empty()) continue;
+    if (number.v >= super.arenas() || !arena || arena->owner.empty()) return;
     const auto owner = alive.find(arena->owner);
-    if (owner != alive.end() && owner->second == arena->owner_epoch) continue;
-    const std::uint64_t capacity = block::arena_capacity(super, *number);
+    if (owner != alive.end() && owner->second == arena->owner_epoch) return;
+    const std::uint64_t capacity = block::arena_capacity(super, number);
     DeadSpace& space = dead[arena->owner];
     ++space.arenas;
     space.free_blocks += capacity - std::min(capacity, arena->unavailable_blocks());
-    owners[*number] = arena->owner;
-  }
+    owners[number] = arena->owner;
+  };
+  ETCFS_CHECK(block::scan_summaries(keys, scan));
   if (owners.empty()) return dead;
   meta::PagedRange pages({.key = keys.arena_freed(owners.begin()->first),
                           .end = meta::prefix_end(keys.arena_freed(owners.rbegin()->first)),
@@ -57,12 +59,14 @@ Result<DeadSpaceByNode> load_dead_space(meta::Kv& kv, const meta::Keys& keys,
   return dead;
 }
 
-DeadSpaceMonitor::DeadSpaceMonitor(meta::Kv& kv, const meta::Keys& keys, Membership& membership)
-    : kv_(kv), keys_(keys), task_(kDeadSpacePause, [this] { refresh(); }) {
+DeadSpaceMonitor::DeadSpaceMonitor(meta::Kv& kv, const meta::Keys& keys, Membership& membership,
+                                   block::Space& space)
+    : kv_(kv), keys_(keys), space_(space), task_(kDeadSpacePause, [this] { refresh(); }) {
   membership.on_epoch_raised([due = due_](const NodeName&, Epoch) { *due = true; });
 }
 
 Result<DeadSpaceByNode> DeadSpaceMonitor::load() {
+  ETCFS_TRY(const auto owners, space_.arena_owners());
   const Time deadline = rt::now() + kDeadSpaceTimeout;
   ETCFS_TRY(const meta::RangeReply first, kv_.range({.key = keys_.super()}, {}, deadline));
   if (first.kvs.empty()) return Reason::kNotFound;
@@ -75,6 +79,10 @@ Result<DeadSpaceByNode> DeadSpaceMonitor::load() {
     const auto epoch = meta::decode_epoch(item.value);
     if (node && epoch) current[*node] = *epoch;
   }
+  const auto alive = [&](const auto& owner) {
+    return current.contains(owner.first) && current[owner.first] == owner.second;
+  };
+  if (std::ranges::all_of(owners, alive)) return DeadSpaceByNode();
   return load_dead_space(kv_, keys_, super, current, first.revision, deadline);
 }
 

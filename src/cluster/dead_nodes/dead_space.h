@@ -4,6 +4,7 @@
 #include <map>
 #include <memory>
 
+#include "block/space.h"
 #include "cluster/membership.h"
 #include "rt/periodic.h"
 
@@ -27,7 +28,8 @@ Result<DeadSpaceByNode> load_dead_space(meta::Kv& kv, const meta::Keys& keys,
 // after an epoch was raised and while such space exists.
 class DeadSpaceMonitor {
  public:
-  DeadSpaceMonitor(meta::Kv& kv, const meta::Keys& keys, Membership& membership);
+  DeadSpaceMonitor(meta::Kv& kv, const meta::Keys& keys, Membership& membership,
+                   block::Space& space);
 
  private:
   Result<DeadSpaceByNode> load();
@@ -36,6 +38,7 @@ class DeadSpaceMonitor {
 
   meta::Kv& kv_;
   const meta::Keys& keys_;
+  block::Space& space_;
   std::shared_ptr<bool> due_ = std::make_shared<bool>(true);  // its callback may outlive this
   std::map<NodeName, std::uint64_t> times_seen_;
   rt::Periodic task_;

@@ -10,6 +10,7 @@ namespace {
 
 constexpr std::size_t kMostChunks = 65'536;  // with leaks or suspects; the next pass gets the rest
 constexpr std::uint64_t kChunksPerYield = 64;
+constexpr std::uint64_t kBatchChunks = 4096, kBatchArenas = 128;  // read at one revision
 
 // Drops the extents outside the chunk, which would only make the check slow.
 void keep_chunk(const meta::Keys& keys, std::uint64_t chunk, meta::KeyValue& kv) {
@@ -99,13 +100,10 @@ void BlockAudit::add_reference(meta::DeviceRange range, BlockSet* twice) {
 Result<void> BlockAudit::audit(Revision base, Family end,
                                const std::function<bool(Family)>& owns_blocks) {
   job_.pass().used_bytes = 0;
-  for (const ArenaNo n : arenas_) {
-    Result<void> done = Reason::kCompacted;
-    while (!done && done.error() == Reason::kCompacted) {
-      ETCFS_CHECK(job_.pace());
-      done = audit_arena(n, base);
-    }
-    ETCFS_CHECK(done);
+  for (auto next = arenas_.cbegin(); next != arenas_.cend();) {
+    ETCFS_CHECK(job_.pace());
+    const Result<void> done = audit_batch(next, base);
+    if (!done && done.error() != Reason::kCompacted) return done;
   }
   if (suspects_.empty()) return {};
   for (const auto& [key, range] : manifest_ranges_) note_owner(key, range);
@@ -124,19 +122,38 @@ Result<void> BlockAudit::audit(Revision base, Family end,
   return {};
 }
 
-Result<Records> BlockAudit::read_arena(ArenaNo n) {
+Result<void> BlockAudit::audit_batch(std::set<ArenaNo>::const_iterator& next, Revision base) {
+  const std::uint64_t most =
+      std::clamp<std::uint64_t>(kBatchChunks / arena_chunks(), 1, kBatchArenas);
+  const auto end = std::ranges::next(next, static_cast<std::ptrdiff_t>(most), arenas_.cend());
+  ETCFS_TRY(auto records, read_arenas(*next, *std::prev(end)));
+  for (; next != end; ++next) {
+    ETCFS_CHECK(audit_arena(*next, records[*next], base));
+    rt::yield_to_all();
+  }
+  return {};
+}
+
+Result<std::map<ArenaNo, Records>> BlockAudit::read_arenas(ArenaNo first, ArenaNo last) {
   const meta::Keys& keys = job_.keys();
-  ETCFS_TRY(meta::RangeReply all, job_.read({keys.arena(n)}));
-  for (meta::RangeOp op : {under(keys.arena_map(n)), under(keys.arena_freed(n))}) {
-    op.limit = job_.page_keys();
-    for (meta::PagedRange pages(op); !pages.done();) {
-      ETCFS_TRY(const meta::RangeReply page, job_.read(pages.request(), all.revision));
+  std::map<ArenaNo, Records> records;
+  Revision at;
+  for (const auto key_of : {&meta::Keys::arena, &meta::Keys::arena_map, &meta::Keys::arena_freed}) {
+    meta::PagedRange pages(
+        {(keys.*key_of)(first), meta::prefix_end((keys.*key_of)(last)), job_.page_keys()});
+    while (!pages.done()) {
+      ETCFS_TRY(const meta::RangeReply page, job_.read(pages.request(), at));
+      if (at == Revision{}) at = page.revision;
       pages.advance(page);
-      all.kvs.insert(all.kvs.end(), page.kvs.begin(), page.kvs.end());
+      for (const meta::KeyValue& kv : page.kvs) {
+        if (const auto n = keys.parse_arena(kv.key)) records[*n].push_back(kv);
+        if (const auto map = keys.parse_amap(kv.key)) records[map->arena].push_back(kv);
+        if (const auto freed = keys.parse_freed(kv.key)) records[freed->arena].push_back(kv);
+      }
     }
   }
-  if (n.v >= super_.arenas() - 1) ETCFS_CHECK(load_super());  // the device may have grown
-  return std::move(all.kvs);
+  if (last.v >= super_.arenas() - 1) ETCFS_CHECK(load_super());  // the device may have grown
+  return records;
 }
 
 void BlockAudit::add_freed(ArenaNo n, const meta::KeyValue& kv, Revision base, Arena& arena) {
@@ -170,9 +187,8 @@ Result<void> BlockAudit::add_list(const meta::KeyValue& kv, std::uint64_t chunks
   return {};
 }
 
-Result<void> BlockAudit::audit_arena(ArenaNo n, Revision base) {
+Result<void> BlockAudit::audit_arena(ArenaNo n, const Records& records, Revision base) {
   const meta::Keys& keys = job_.keys();
-  ETCFS_TRY(const Records records, read_arena(n));
   const std::uint64_t first = n.v * arena_chunks();
   const std::uint64_t end =
       std::min(first + arena_chunks(), (super_.device_blocks + kChunkBlocks - 1) / kChunkBlocks);

@@ -46,11 +46,13 @@ class BlockAudit {
   };
 
   void add_reference(meta::DeviceRange range, BlockSet* twice);
-  Result<Records> read_arena(ArenaNo n);
+  Result<std::map<ArenaNo, Records>> read_arenas(ArenaNo first, ArenaNo last);
+  // Audits some arenas, and moves `next` past those that are done.
+  Result<void> audit_batch(std::set<ArenaNo>::const_iterator& next, Revision base);
   Result<void> add_list(const meta::KeyValue& kv, std::uint64_t chunks, Revision base,
                         Arena& arena);
   void add_freed(ArenaNo n, const meta::KeyValue& kv, Revision base, Arena& arena);
-  Result<void> audit_arena(ArenaNo n, Revision base);
+  Result<void> audit_arena(ArenaNo n, const Records& records, Revision base);
   Result<void> audit_chunk(std::uint64_t chunk, Arena& arena, Revision base);
   void note_owner(const std::string& key, meta::DeviceRange range);
   Result<void> verify(std::uint64_t chunk, std::vector<meta::RangeOp> ops);

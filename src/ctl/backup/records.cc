@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "block/arena.h"
+#include "meta/schema/bitmap.h"
 #include "meta/schema/features.h"
 #include "meta/schema/free_map.h"
 #include "meta/schema/usage.h"
@@ -272,17 +273,14 @@ class Converter {
     std::string bits(meta::kArenaChunkBlocks / 8, '\0');
     for (const DeviceRange run : runs) {
       used_blocks_[arena_of(first)] += run.blocks;
-      for (std::uint64_t b = run.block - first; b < run.end() - first;) {
-        const std::uint64_t count = std::min(8 - b % 8, run.end() - first - b);
-        bits[b / 8] = static_cast<char>(bits[b / 8] | ((1 << count) - 1) << b % 8);
-        b += count;
-      }
+      meta::set_bits(bits, {run.block - first, run.blocks});
     }
     const auto chunk =
         static_cast<std::uint32_t>(first % header_.super.arena_blocks >> meta::kArenaChunkShift);
     if ((header_.super.incompatible_features & meta::kFeatureFullChunks) == 0 ||
         chunk >= meta::FullChunks().size() || bits != meta::full_chunk_bits())
-      return put_(keys_.amap(arena_of(first), chunk), meta::encode_amap(bits));
+      return put_(keys_.amap(arena_of(first), chunk),
+                  meta::encode_chunk(bits, header_.super.incompatible_features));
     full_chunks_[arena_of(first)].set(chunk);
     return {};
   }

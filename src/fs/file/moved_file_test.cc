@@ -41,9 +41,7 @@ std::size_t sweep(Node& node, const InodeRef& file, std::uint64_t offset) {
 
 void expect_arenas_to_follow(Node& node) {
   const InodeRef file = node.load(kFirst);
-  EXPECT_GT(sweep(node, file, kBlockBytes), 0U);
-  rt::sleep_for(500ms);
-  EXPECT_EQ(sweep(node, file, 10 * kBlockBytes), 0U);
+  EXPECT_EQ(sweep(node, file, kBlockBytes), 0U);
 }
 
 TEST(MovedFile, ArenasComeFromALiveOwner) {

@@ -99,20 +99,30 @@ Result<std::vector<meta::PutOp>> PinStore::join_chain(const StoredJob& intent, V
   return Reason::kConflict;
 }
 
-Result<void> PinStore::add(const StoredJob& intent, VolumeId lineage, std::uint64_t arena_blocks,
-                           const block::BlockSet& blocks) const {
+Result<std::set<ArenaNo>> PinStore::add(const StoredJob& intent, VolumeId lineage,
+                                        std::uint64_t arena_blocks,
+                                        const block::BlockSet& blocks) const {
   std::vector<meta::PutOp> records =
       volume::pin_records(keys_, arena_blocks, intent.record.snapshot, blocks);
   ETCFS_TRY(std::vector<meta::PutOp> previous, join_chain(intent, lineage, records));
+  bool previous_is_known = false;  // to all nodes; an aborted snapshot has no record
+  if (const auto key = previous.empty() ? std::nullopt : keys_.parse(previous[0].key)) {
+    ETCFS_TRY(const auto record, d_.catalog.get(keys_.snapshot(key->snapshot)));
+    previous_is_known = record.has_value();
+  }
+  std::set<ArenaNo> changed;
   volume::BulkWriter writer(d_.kv, d_.stream.limits().txn_ops,
                             {d_.guard.compare(), unchanged(keys_.intent(), intent.modified)},
                             [this] { return d_.reader.may_wait(); });
   for (std::size_t n = 0; n < records.size(); ++n) {
+    const auto key = keys_.parse(records[n].key);
+    if (key && !(previous_is_known && previous[n].value.empty())) changed.insert(key->arena);
     std::vector<meta::PutOp> part{std::move(records[n])};
     if (!previous.empty()) part.push_back(std::move(previous[n]));
     ETCFS_CHECK(writer.change_together(std::move(part)));
   }
-  return writer.finish();
+  ETCFS_CHECK(writer.finish());
+  return changed;
 }
 
 // A creation changes the version of a member before it changes its pins. The versions therefore
@@ -131,10 +141,8 @@ Result<PinStore::Place> PinStore::find_place(SnapshotId id, std::optional<Volume
       ETCFS_TRY(const auto chains, volume::read_chains(d_.catalog, intent.revision));
       if (!chains.members().contains(id)) return Place{};
       lineage = chains.members().at(id);
-    } else if (members.size() == 1) {
-      return Place{members[0]};
     } else if (intent.kvs.empty()) {
-      return Place{members[0], members[1]};
+      return members.size() == 1 ? Place{members[0]} : Place{members[0], members[1]};
     } else {
       rt::sleep_for(kIntentPause);
     }
@@ -191,7 +199,41 @@ Result<void> PinStore::pass_to_heir(const StoredJob& job, Place& place,
   return {};
 }
 
-Result<void> PinStore::remove(const StoredJob& job, std::optional<VolumeId> lineage) const {
+// The arenas in which the snapshot has records. The keys are ordered by arena, so a stretch with
+// few of them is listed, and in any other each arena is probed.
+Result<std::set<ArenaNo>> PinStore::find_arenas(SnapshotId id, std::uint32_t arena_count) const {
+  constexpr std::uint32_t kStretchArenas = 4096;
+  constexpr std::int64_t kListedKeys = 512;
+  std::set<ArenaNo> arenas;
+  const auto note = [&](const std::vector<meta::KeyValue>& found) {
+    for (const meta::KeyValue& stored : found)
+      if (const auto key = keys_.parse(stored.key); key && key->snapshot == id)
+        arenas.insert(key->arena);
+  };
+  for (ArenaNo n{0}; n.v < arena_count;) {
+    const ArenaNo end{n.v + std::min(kStretchArenas, arena_count - n.v)};
+    ETCFS_TRY(const meta::RangeReply listed, d_.catalog.read({.key = keys_.pins(n),
+                                                              .end = keys_.pins(end),
+                                                              .limit = kListedKeys,
+                                                              .keys_only = true}));
+    note(listed.kvs);
+    if (!listed.more) n = end;
+    while (n < end) {
+      std::vector<meta::KvOp> probes;
+      for (; n < end && probes.size() < d_.stream.limits().txn_ops; ++n.v)
+        probes.emplace_back(meta::RangeOp{.key = keys_.pin(n, id, 0),
+                                          .end = keys_.pin(n, id, UINT32_MAX),
+                                          .limit = 1,
+                                          .keys_only = true});
+      ETCFS_TRY(const auto found, read_each(std::move(probes)));
+      note(found);
+    }
+  }
+  return arenas;
+}
+
+Result<std::set<ArenaNo>> PinStore::remove(const StoredJob& job,
+                                           std::optional<VolumeId> lineage) const {
   ETCFS_TRY(const auto stored, d_.catalog.get(d_.catalog.tree_keys().super()));
   ETCFS_TRY(const meta::Super super, meta::decode_super(stored ? stored->value : ""));
   ETCFS_TRY(Place place, find_place(job.number, lineage));
@@ -199,18 +241,20 @@ Result<void> PinStore::remove(const StoredJob& job, std::optional<VolumeId> line
   const std::size_t batch =
       std::min(place.heir ? std::max<std::size_t>(kPartsPerRead / parts, 1) : kMaxArenasPerTxn,
                d_.stream.limits().txn_ops - kChainOpsPerTxn);
-  for (ArenaNo n{0}; n.v < super.arenas();) {
+  ETCFS_TRY(std::set<ArenaNo> arenas, find_arenas(job.number, super.arenas()));
+  for (auto n = arenas.begin(); n != arenas.end();) {
     std::vector<meta::KvOp> ops;
-    for (; n.v < super.arenas() && ops.size() < batch; ++n.v) {
-      const std::string first = keys_.pin(n, job.number, 0);
-      const std::string end = keys_.pin(n, job.number, UINT32_MAX);
+    for (; n != arenas.end() && ops.size() < batch; ++n) {
+      const std::string first = keys_.pin(*n, job.number, 0);
+      const std::string end = keys_.pin(*n, job.number, UINT32_MAX);
       ops.push_back(place.heir ? meta::KvOp(meta::RangeOp{first, end})
                                : meta::KvOp(meta::DeleteOp{first, end}));
     }
     ETCFS_CHECK(place.heir ? pass_to_heir(job, place, std::move(ops))
-                           : commit(job, place, std::move(ops), n.v == super.arenas()));
+                           : commit(job, place, std::move(ops), n == arenas.end()));
   }
-  return place.heir ? commit(job, place, {}, true) : Result<void>();
+  if (place.heir || arenas.empty()) ETCFS_CHECK(commit(job, place, {}, true));
+  return arenas;
 }
 
 }  // namespace etcfs::fs

@@ -24,11 +24,12 @@ class PinStore {
   explicit PinStore(const Deps& deps) : d_(deps), keys_(deps.catalog.keys()) {}
 
   // Pins the blocks for the intent's snapshot. kConflict: the intent has changed.
-  Result<void> add(const StoredJob& intent, VolumeId lineage, std::uint64_t arena_blocks,
-                   const block::BlockSet& blocks) const;
+  // Returns the arenas in which that may pin further blocks.
+  Result<std::set<ArenaNo>> add(const StoredJob& intent, VolumeId lineage,
+                                std::uint64_t arena_blocks, const block::BlockSet& blocks) const;
   // One attempt for a release job. The lineage is that of the snapshot's record, if it has one.
-  // kConflict: its chain has changed; try again.
-  Result<void> remove(const StoredJob& job, std::optional<VolumeId> lineage) const;
+  // kConflict: its chain has changed; try again. Returns the arenas that this attempt has changed.
+  Result<std::set<ArenaNo>> remove(const StoredJob& job, std::optional<VolumeId> lineage) const;
 
  private:
   // A chain/ key. Its revision changes whenever the member's pins do.
@@ -54,6 +55,7 @@ class PinStore {
   Result<std::vector<meta::PutOp>> join_chain(const StoredJob& intent, VolumeId lineage,
                                               std::span<const meta::PutOp> records) const;
 
+  Result<std::set<ArenaNo>> find_arenas(SnapshotId id, std::uint32_t arena_count) const;
   Result<Place> find_place(SnapshotId id, std::optional<VolumeId> lineage) const;
   Result<void> pass_to_heir(const StoredJob& job, Place& place,
                             std::vector<meta::KvOp> ranges) const;

@@ -13,6 +13,7 @@ namespace {
 
 constexpr Nanos kPollInterval = 20ms;
 constexpr Nanos kFreezeTimeout = 120s;
+constexpr std::uint64_t kMaxCheckedEpochs = 4096;  // of one node
 
 Err aborted() {
   return Err(Reason::kBusy,
@@ -24,7 +25,7 @@ Err aborted() {
 
 Result<SnapshotCreator::Created> SnapshotCreator::create(const meta::ControlRequest& request,
                                                          Task& task, std::uint64_t scheduled_hour) {
-  // With the intent, this wait would hold up all other snapshots and all writes in place.
+  // With the intent, this wait would hold up all other snapshots and the writes in place.
   ETCFS_CHECK(await_dead_writers(request.volume, nullptr, task));
   ETCFS_CHECK(task.wait_for("another snapshot that this node is creating"));
   const std::lock_guard one_at_a_time(creating_);
@@ -51,7 +52,7 @@ Result<SnapshotCreator::Created> SnapshotCreator::create(const meta::ControlRequ
   info.record.scheduled_hour = scheduled_hour;
   const Result<block::BlockSet> blocks =
       build_manifest(d_.services, info.id, intent.modified, info.record, request, task);
-  const Result<void> pinned =
+  const Result<std::set<ArenaNo>> pinned =
       blocks ? d_.pins.add(intent, info.record.volume, d_.super.arena_blocks, *blocks)
              : blocks.failure();
   if (!pinned && (pinned.error() == Reason::kCompacted || pinned.error() == Reason::kConflict))
@@ -60,7 +61,7 @@ Result<SnapshotCreator::Created> SnapshotCreator::create(const meta::ControlRequ
   ETCFS_CHECK(task.report("finishing"));
   if (request.temporary)
     created.temporary = std::make_unique<JobBoard::Claim>(d_.board, JobKind::kTemporary, info.id);
-  ETCFS_CHECK(mark_ready(intent, info));
+  ETCFS_CHECK(mark_ready(intent, info, *pinned));
   ETCFS_LOG_INFO("snapshot created", log::field("name", in_quotes(request.name)),
                  log::field("snapshot", info.id.v), log::field("volume", request.volume.v),
                  log::field("inodes", info.record.usage.inodes));
@@ -124,15 +125,18 @@ Result<void> SnapshotCreator::await_freeze(const StoredJob& intent, Task& task) 
 // A dead node writes in place only within its arenas, and only to the files that it has marked.
 Result<void> SnapshotCreator::await_dead_writers(VolumeId volume, const StoredJob* intent,
                                                  Task& task) const {
-  ETCFS_TRY(const auto arenas, catalog_.list(catalog_.tree_keys().all("arena")));
   ETCFS_TRY(auto epochs, catalog_.epochs());
-  std::set<std::pair<NodeName, Epoch>> dead;
-  for (const meta::KeyValue& stored : arenas) {
-    const meta::Arena arena = meta::decode_arena(stored.value).value_or({});
-    if (!arena.owner.empty() && arena.owner_epoch < epochs[arena.owner])
-      dead.emplace(arena.owner, arena.owner_epoch);
-  }
-  for (const auto& writer : dead) {
+  const auto recently_ended = [this](const auto& item) {
+    if (item.second.v > kMaxCheckedEpochs) return true;
+    for (Epoch epoch{1}; epoch < item.second; ++epoch.v)
+      if (rt::now() < d_.membership.writes_over_at(item.first, epoch, d_.in_place_grace))
+        return true;
+    return false;
+  };
+  if (std::ranges::none_of(epochs, recently_ended)) return {};
+  ETCFS_TRY(const auto owners, d_.services.space.arena_owners());
+  for (const auto& writer : owners) {
+    if (writer.second >= epochs[writer.first]) continue;
     const auto may_write = [&] {
       return rt::now() <
              d_.membership.writes_over_at(writer.first, writer.second, d_.in_place_grace);
@@ -179,13 +183,14 @@ Result<StoredJob> SnapshotCreator::fix_revision(StoredJob intent) const {
   return intent;
 }
 
-Result<void> SnapshotCreator::mark_ready(const StoredJob& intent,
-                                         const meta::SnapshotInfo& info) const {
+Result<void> SnapshotCreator::mark_ready(const StoredJob& intent, const meta::SnapshotInfo& info,
+                                         const std::set<ArenaNo>& arenas) const {
   const meta::VolumeKeys& keys = catalog_.keys();
   if (info.id.v < meta::kLastSnapshot.v + info.record.numbers())
     return Err(Reason::kNoSpace, "the inode numbers for snapshots are used up");
   meta::Job settle = d_.board.new_job();
   settle.since = intent.created;
+  settle.arenas = arenas;
   meta::Txn txn{
       .compares = {unchanged(keys.intent(), intent.modified)},
       .success = {meta::DeleteOp{keys.intent()},

@@ -41,7 +41,8 @@ class SnapshotCreator {
   // Whether that epoch has in-place marks in the volume. Volume 0 is the whole filesystem.
   Result<bool> has_marks(const NodeName& node, Epoch epoch, VolumeId volume) const;
   Result<StoredJob> fix_revision(StoredJob intent) const;
-  Result<void> mark_ready(const StoredJob& intent, const meta::SnapshotInfo& info) const;
+  Result<void> mark_ready(const StoredJob& intent, const meta::SnapshotInfo& info,
+                          const std::set<ArenaNo>& arenas) const;
 
   const Deps d_;
   const volume::Catalog& catalog_;

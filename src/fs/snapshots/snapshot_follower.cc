@@ -7,13 +7,17 @@ using InPlace = block::Space::InPlace;
 
 constexpr Nanos kRetryPause = 50ms, kLastWritebackPause = 2s;
 
+// A backup stops all volumes, and so does a snapshot of release 0.2, which names none.
+VolumeId volume_of(const StoredJob& intent) { return intent.record.volume.value_or(VolumeId{}); }
+
 }  // namespace
 
 // The coordinator does not wait for a node that joins late, nor for a restarted one that had
 // acknowledged.
 void SnapshotFollower::start() {
   if (const StoredJob* intent = d_.board.intent()) {
-    d_.space.set_in_place(InPlace::kFrozen);
+    unfinished_ = intent->record.snapshot;
+    d_.space.restrict_in_place(volume_of(*intent), InPlace::kFrozen);
     begin_cut(intent->created);
   }
   d_.lifecycle.spawn([this] { run(); });
@@ -34,7 +38,8 @@ Result<void> SnapshotFollower::follow() {
   awaited_access_.reset();
 
   Revision intent, newest;  // `newest`: of the changes that need an acknowledgement
-  bool reload = false, released = false, ready = true, cutting = false;
+  const StoredJob* creation = nullptr;
+  bool ready = true, cutting = false;
   for (const StoredJob& job : jobs) {
     const bool awaits_freeze = job.kind == JobKind::kCreate && !job.record.reading;
     if (job.record.owners != meta::OwnerCounting::kUnchanged) {
@@ -42,7 +47,10 @@ Result<void> SnapshotFollower::follow() {
                             job.modified);
       newest = std::max(newest, job.modified);
     }
-    if (job.kind == JobKind::kCreate) intent = job.created;
+    if (job.kind == JobKind::kCreate) {
+      creation = &job;
+      intent = job.created;
+    }
     if (awaits_freeze && cut_for_ == intent) cutting = true;
     if (awaits_freeze && frozen_for_ != intent) ready = false;
     if (awaits_freeze || job.kind == JobKind::kRelease || job.kind == JobKind::kSettle)
@@ -52,35 +60,60 @@ Result<void> SnapshotFollower::follow() {
       if (d_.access.applied() < job.modified) awaited_access_ = seen_;
     }
     if (job.kind == JobKind::kRelease && job.modified > previous) d_.views.close(job.number);
-    if (job.kind == JobKind::kSettle || (job.kind == JobKind::kCreate && job.record.reading))
-      reload = reload || job.modified > reloaded_;
-    if (job.kind == JobKind::kSettle && job.record.since == Revision{})
-      released = released || job.modified > reloaded_;
   }
 
   if (!cutting) d_.forced_sync.end();
-  if (std::exchange(intent_, intent) != intent && intent != Revision{}) {
-    if (d_.space.in_place() == InPlace::kAllowed) d_.space.set_in_place(InPlace::kEnding);
-    d_.lifecycle.spawn([this, intent] { freeze(intent); });
+  if (std::exchange(intent_, intent) != intent && creation) {
+    const VolumeId volume = volume_of(*creation);
+    d_.space.restrict_in_place(volume, InPlace::kEnding);
+    d_.lifecycle.spawn([this, intent, volume] { freeze(intent, volume); });
   }
-  const bool thaw = intent == Revision{} && d_.space.in_place() != InPlace::kAllowed;
-  if (reload || thaw) {
-    ETCFS_CHECK(d_.space.reload_pins(!released));
-    reloaded_ = seen_;
-  }
-  if (thaw) d_.space.set_in_place(InPlace::kAllowed);
+  ETCFS_CHECK(follow_pins(jobs, creation));
+  if (creation && ready) d_.space.withhold_frees(creation->record.reading);
   if (!ready || awaited_access_ || newest <= d_.board.acknowledged()) return {};
   return d_.board.acknowledge(seen_);
+}
+
+// The pins of a snapshot are loaded before its creation stops protecting the blocks.
+Result<void> SnapshotFollower::follow_pins(std::span<const StoredJob> jobs,
+                                           const StoredJob* intent) {
+  std::optional<SnapshotId> current;
+  if (intent) current = intent->record.snapshot;
+  const std::optional<SnapshotId> previous = std::exchange(unfinished_, current);
+  const bool ended = previous && previous != current;
+  bool loaded = false, any_released = false;
+  block::PinChange released{.arenas = std::set<ArenaNo>()};
+  for (const StoredJob& job : jobs) {
+    if (job.kind != JobKind::kSettle || job.modified <= reloaded_) continue;
+    if (job.record.since != Revision{}) {
+      ETCFS_CHECK(d_.space.reload_pins({job.record.arenas, job.number}));
+      loaded = loaded || job.number == previous;
+      continue;
+    }
+    any_released = true;
+    if (job.record.arenas && released.arenas)
+      released.arenas->insert(job.record.arenas->begin(), job.record.arenas->end());
+    else
+      released.arenas.reset();
+  }
+  if (any_released) ETCFS_CHECK(d_.space.reload_pins(released));
+  reloaded_ = seen_;
+  if (!ended) return {};
+  // The creation was aborted, or it has settled without this node, which is then fenced.
+  if (!loaded) ETCFS_CHECK(d_.space.reload_pins({.created = previous}));
+  ETCFS_CHECK(d_.space.stop_withholding());
+  d_.space.allow_in_place(intent ? std::optional(volume_of(*intent)) : std::nullopt);
+  return {};
 }
 
 void SnapshotFollower::begin_cut(Revision intent) {
   const StoredJob* job = d_.board.intent();
   if (!job || job->created != intent || job->record.reading) return;
   cut_for_ = intent;
-  d_.forced_sync.begin(job->record.volume.value_or(VolumeId{}));
+  d_.forced_sync.begin(volume_of(*job));
 }
 
-void SnapshotFollower::freeze(Revision intent) {
+void SnapshotFollower::freeze(Revision intent, VolumeId volume) {
   const auto wanted = [&] { return intent_ == intent && d_.reader.may_wait(); };
   while (d_.space.restoring() && wanted()) rt::sleep_for(kRetryPause);
   // The backlog goes first, so that synchronous writes do not queue behind it.
@@ -91,11 +124,10 @@ void SnapshotFollower::freeze(Revision intent) {
        pause = std::min(2 * pause, kLastWritebackPause))
     rt::sleep_for(pause);
   if (!wanted()) return;
-  d_.space.set_in_place(InPlace::kFrozen);
+  d_.space.restrict_in_place(volume, InPlace::kFrozen);
   d_.io.wait_for_writeback();
   while (wanted() && !d_.device.flush()) rt::sleep_for(kRetryPause);
   if (!wanted()) return;
-  d_.space.withhold_frees();
   frozen_for_ = intent;
   freeze_ended_ = true;
   d_.lifecycle.wake_workers();

@@ -36,12 +36,14 @@ class SnapshotFollower {
   // Does nothing unless this intent is current and its revision is still to be chosen.
   void begin_cut(Revision intent);
   // Runs in a fiber of its own, because it may wait for a writer that waits for the abort.
-  void freeze(Revision intent);
+  void freeze(Revision intent, VolumeId volume);
+  Result<void> follow_pins(std::span<const StoredJob> jobs, const StoredJob* intent);
 
   const Deps d_;
   // Intents are identified by the revision that created them. 0: none.
   Revision intent_, frozen_for_, cut_for_;
   Revision seen_, reloaded_;                // revisions of the board
+  std::optional<SnapshotId> unfinished_;    // its creation has stopped writes in place
   std::optional<Revision> awaited_access_;  // that AccessFollower has yet to apply
   bool freeze_ended_ = false;
 };

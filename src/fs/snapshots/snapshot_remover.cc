@@ -121,12 +121,18 @@ Result<void> SnapshotRemover::release(const StoredJob& job) const {
   // An aborted snapshot has no record, and nobody has the hash of its token.
   const auto snapshot = d_.catalog.snapshot(id);
   if (!snapshot && snapshot.error() != Reason::kNotFound) return snapshot.error();
+  ETCFS_TRY(const auto manifest, d_.catalog.list(keys_.manifest_parts(id)));
   ETCFS_CHECK(free_manifest(id, snapshot && !snapshot->record.token_hash.empty()));
-  ETCFS_CHECK(
-      d_.pins.remove(job, snapshot ? std::optional(snapshot->record.volume) : std::nullopt));
-  return d_.board.commit(job, {.success = {meta::DeleteOp{d_.board.key(job)},
-                                           meta::PutOp{keys_.job(JobKind::kSettle, id),
-                                                       meta::encode(d_.board.new_job())}}});
+  ETCFS_TRY(auto arenas,
+            d_.pins.remove(job, snapshot ? std::optional(snapshot->record.volume) : std::nullopt));
+  // Other arenas are affected after an abort, after an earlier attempt, which has then freed the
+  // manifest, and if this job replaces another.
+  ETCFS_TRY(const auto replaced, d_.board.read(JobKind::kSettle, id));
+  meta::Job settle = d_.board.new_job();
+  if (snapshot && !manifest.empty() && !replaced) settle.arenas = std::move(arenas);
+  return d_.board.commit(
+      job, {.success = {meta::DeleteOp{d_.board.key(job)},
+                        meta::PutOp{keys_.job(JobKind::kSettle, id), meta::encode(settle)}}});
 }
 
 // Only the arena's owner may write there. If it dies, its write has ended before the block is
@@ -168,7 +174,9 @@ Result<void> SnapshotRemover::free_manifest(SnapshotId id, bool has_token) const
 
 Result<void> SnapshotRemover::settle(const StoredJob& job) const {
   ETCFS_CHECK(d_.board.await_acks(job.modified));
-  ETCFS_CHECK(d_.space.recount_retained(job.record.since));
+  // A creation has also withheld blocks outside its own arenas.
+  const auto arenas = job.record.since == Revision{} ? job.record.arenas : std::nullopt;
+  ETCFS_CHECK(d_.space.recount_retained(job.record.since, arenas));
   meta::Txn txn{.success = {meta::DeleteOp{d_.board.key(job)}}};
   const bool released = job.record.since == Revision{};
   if (released) txn.success.emplace_back(meta::DeleteOp{keys_.snapshot(job.number)});

@@ -39,5 +39,25 @@ TEST(SnapshotRemover, FreesAManifestPartThatExceedsOneTransaction) {
   with_fs(body, {}, 2 * kGiB);
 }
 
+TEST(PinStore, RemovesItsOwnPinsAmongFewOrManyOthers) {
+  const auto body = [](Fs& fs) {
+    const volume::Catalog catalog(fs.kv, fs.keys, [] { return Result<void>(); });
+    JobBoard board(
+        {fs.kv, fs.keys, fs.guard, fs.stream, fs.lifecycle, fs.reader, fs.guarded, catalog});
+    const PinStore pins(
+        {fs.kv, fs.guard, fs.stream, fs.reader, fs.limits, catalog, fs.guarded, board});
+    const SnapshotId id = meta::kFirstSnapshot, other{id.v - 1};
+    const std::string value = meta::encode_pins(std::vector<meta::DeviceRange>{{1, 1}});
+    const std::set arenas{ArenaNo{0}, ArenaNo{599}, ArenaNo{4095}, ArenaNo{4096}, ArenaNo{8191}};
+    for (const ArenaNo n : arenas) fs.world.put(catalog.keys().pin(n, id, 0), value);
+    for (ArenaNo n{0}; n.v < 600; ++n.v) fs.world.put(catalog.keys().pin(n, other, 0), value);
+    fs.world.put(catalog.keys().job(JobKind::kRelease, id), meta::encode(board.new_job()));
+
+    EXPECT_EQ(*pins.remove(board.read(JobKind::kRelease, id)->value(), {}), arenas);
+    EXPECT_EQ(catalog.list(fs.keys.all("pin"))->size(), 600U);
+  };
+  with_fs(body, {}, 128 * kGiB);
+}
+
 }  // namespace
 }  // namespace etcfs::fs::test

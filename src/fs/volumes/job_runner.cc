@@ -1,7 +1,7 @@
 #include "fs/volumes/job_runner.h"
 
 #include "base/log.h"
-#include "block/space/arena_pins.h"
+#include "block/space/snapshot_abort.h"
 
 namespace etcfs::fs {
 namespace {

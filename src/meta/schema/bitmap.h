@@ -1,12 +1,22 @@
 // The bitmaps of free maps and pins: bit b of byte a stands for block 8a + b.
 #pragma once
 
+#include <algorithm>
+#include <string>
 #include <string_view>
 #include <vector>
 
 #include "meta/schema/records.h"
 
 namespace etcfs::meta {
+
+inline void set_bits(std::string& bits, DeviceRange run) {
+  for (std::uint64_t b = run.block; b < run.end();) {
+    const std::uint64_t count = std::min(8 - b % 8, run.end() - b);
+    bits[b / 8] = static_cast<char>(bits[b / 8] | ((1 << count) - 1) << b % 8);
+    b += count;
+  }
+}
 
 // Appends the runs of set bits. The last range in `runs` is extended if it is adjacent.
 inline void append_runs(std::string_view bits, std::uint64_t first_block,

@@ -23,11 +23,12 @@ inline constexpr std::uint64_t kFeatureOwnerQuota = 4096;
 inline constexpr std::uint64_t kFeatureReplication = 2048;
 inline constexpr std::uint64_t kFeatureChecksums = 8192;
 inline constexpr std::uint64_t kFeatureClusters = 16384;
+inline constexpr std::uint64_t kFeatureMapRuns = 32768;
 inline constexpr std::uint64_t kKnownFeatures =
     kFeatureAcl | kFeatureInodeFlags | kFeatureStamps | kFeatureVolumes | kFeatureExtentRanges |
     kFeatureFullChunks | kFeatureMetadataQuota | kFeaturePeerChannel | kFeatureVolumeOverwrite |
     kFeatureReplication | kFeatureVolumeChanges | kFeatureRetention | kFeatureOwnerQuota |
-    kFeatureChecksums | kFeatureClusters;
+    kFeatureChecksums | kFeatureClusters | kFeatureMapRuns;
 
 inline std::vector<std::string_view> feature_names(std::uint64_t bits) {
   std::vector<std::string_view> names;
@@ -46,6 +47,7 @@ inline std::vector<std::string_view> feature_names(std::uint64_t bits) {
   if (bits & kFeatureOwnerQuota) names.emplace_back("owner-quota");
   if (bits & kFeatureChecksums) names.emplace_back("checksums");
   if (bits & kFeatureClusters) names.emplace_back("clusters");
+  if (bits & kFeatureMapRuns) names.emplace_back("map-runs");
   if (bits & ~kKnownFeatures) names.emplace_back("unknown");
   return names;
 }

@@ -1,7 +1,11 @@
 #include "meta/schema/free_map.h"
 
+#include <bit>
+#include <utility>
+
 #include "etcfs.pb.h"
 #include "meta/schema/bitmap.h"
+#include "meta/schema/features.h"
 
 namespace etcfs::meta {
 
@@ -31,6 +35,50 @@ Result<FullChunks> decode_full_chunks(std::string_view value) {
 
 const std::string& full_chunk_bits() {
   static const std::string bits(kArenaChunkBlocks / 8, '\xff');
+  return bits;
+}
+
+std::string encode_chunk(std::string_view bits, std::uint64_t features) {
+  constexpr int kMaxEdges = 256;  // more would save too little for the time that each step takes
+  if ((features & kFeatureMapRuns) == 0) return encode_amap(bits);
+  ETCFS_ASSERT(bits.size() == kArenaChunkBlocks / 8);
+  pb::ArenaMap message;
+  std::size_t previous = 0;
+  const auto add_edge = [&](std::size_t block) {
+    message.add_runs(static_cast<std::uint32_t>(block - std::exchange(previous, block)));
+  };
+  unsigned last_bit = 0;
+  for (std::size_t at = 0; at < bits.size(); ++at) {
+    const unsigned byte = static_cast<unsigned char>(bits[at]);
+    for (unsigned edges = (byte ^ (byte << 1 | last_bit)) & 0xff; edges != 0; edges &= edges - 1) {
+      if (message.runs_size() == kMaxEdges) return encode_amap(bits);
+      add_edge(8 * at + static_cast<std::size_t>(std::countr_zero(edges)));
+    }
+    last_bit = byte >> 7;
+  }
+  if (last_bit != 0) add_edge(kArenaChunkBlocks);
+  return message.runs().empty() ? encode_amap(bits) : message.SerializeAsString();
+}
+
+bool has_runs(std::string_view value) {
+  pb::ArenaMap message;
+  return message.ParseFromString(std::string(value)) && !message.runs().empty();
+}
+
+Result<std::string> decode_amap(std::string_view bytes) {
+  pb::ArenaMap message;
+  if (!message.ParseFromString(std::string(bytes))) return Reason::kCorrupt;
+  if (message.bits().size() != (message.runs().empty() ? kArenaChunkBlocks / 8 : 0) ||
+      message.runs_size() % 2 != 0)
+    return Reason::kCorrupt;
+  std::string bits = std::move(*message.mutable_bits());
+  bits.resize(kArenaChunkBlocks / 8);
+  DeviceRange run;
+  for (int i = 0; i < message.runs_size(); i += 2) {
+    run = {run.end() + message.runs(i), message.runs(i + 1)};
+    if (run.blocks == 0 || run.end() > kArenaChunkBlocks) return Reason::kCorrupt;
+    set_bits(bits, run);
+  }
   return bits;
 }
 

@@ -28,6 +28,10 @@ Result<FullChunks> decode_full_chunks(std::string_view value);
 
 const std::string& full_chunk_bits();  // as decode_amap() returns them
 
+// Like encode_amap(), but as runs if `features` allows that and they are shorter.
+std::string encode_chunk(std::string_view bits, std::uint64_t features);
+bool has_runs(std::string_view value);  // of a chunk's key
+
 // Appends the used blocks that any key under amap/<n>/ shows. `chunk` is the number in the key.
 Result<void> append_mapped(std::uint32_t chunk, std::string_view value,
                            std::uint64_t first_block_of_arena, std::vector<DeviceRange>& runs);

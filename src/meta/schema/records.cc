@@ -393,11 +393,6 @@ std::string encode_amap(std::string_view bits) {
   m.set_bits(bits.data(), bits.size());
   return serialize(m);
 }
-Result<std::string> decode_amap(std::string_view bytes) {
-  pb::ArenaMap m;
-  if (!parse(m, bytes) || m.bits().size() != kArenaChunkBlocks / 8) return Reason::kCorrupt;
-  return std::move(*m.mutable_bits());
-}
 
 std::string encode_freed(const std::vector<DeviceRange>& v) {
   pb::Freed m;

@@ -226,6 +226,11 @@ std::string encode(const Job& job) {
   message.set_reading(job.reading);
   message.set_families(job.families);
   message.set_since(job.since.v);
+  if (job.arenas) {
+    pb::ArenaSet& arenas = *message.mutable_arenas();
+    for (std::uint32_t previous = 0; const ArenaNo n : *job.arenas)
+      arenas.add_distances(n.v - std::exchange(previous, n.v));
+  }
   if (job.volume) message.set_volume(job.volume->v);
   message.set_with_snapshots(job.with_snapshots);
   message.set_owners(static_cast<std::uint32_t>(job.owners));
@@ -239,6 +244,12 @@ Result<Job> decode_job(std::string_view bytes) {
   if (!valid_node_name(in.owner()) || !is_family(in.snapshot()) || !is_family(in.families()))
     return Reason::kCorrupt;
   if (in.owners() > static_cast<std::uint32_t>(OwnerCounting::kStop)) return Reason::kCorrupt;
+  std::optional<std::set<ArenaNo>> arenas;
+  if (in.has_arenas()) {
+    arenas.emplace();
+    for (std::uint32_t n = 0; const std::uint32_t distance : in.arenas().distances())
+      arenas->insert(arenas->end(), ArenaNo{n += distance});
+  }
   return Job{in.owner(),
              Epoch{in.owner_epoch()},
              SnapshotId{in.snapshot()},
@@ -249,7 +260,8 @@ Result<Job> decode_job(std::string_view bytes) {
              in.with_snapshots(),
              static_cast<OwnerCounting>(in.owners()),
              in.read_only(),
-             in.replaced()};
+             in.replaced(),
+             std::move(arenas)};
 }
 
 std::string encode(const JobAck& ack) {

@@ -5,6 +5,7 @@
 #include <array>
 #include <cstdint>
 #include <optional>
+#include <set>
 #include <span>
 #include <string>
 #include <string_view>
@@ -159,6 +160,7 @@ struct Job {
   bool with_snapshots = false;
   OwnerCounting owners = OwnerCounting::kUnchanged;
   bool read_only = false, replaced = false;
+  std::optional<std::set<ArenaNo>> arenas;
 };
 
 struct JobAck {

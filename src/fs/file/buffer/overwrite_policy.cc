@@ -35,7 +35,7 @@ MapRun OverwritePolicy::decide(const InodeState& inode, std::uint64_t block, std
   run.blocks = std::min(run.blocks, chunk_end - run.device_block);
   block::DeviceRange range{run.device_block, run.blocks};
   const bool owned = buffered ? space_.may_write(range) : space_.owns(range);
-  if (!owned || space_.snapshot_protects(range, buffered != nullptr))
+  if (!owned || space_.snapshot_protects(range, buffered != nullptr, inode.rec().volume))
     run.kind = MapRun::Kind::kHole;
   run.blocks = range.blocks;
   return run;

@@ -111,8 +111,6 @@ Result<std::uint64_t> FileWriter::write(const InodeRef& inode, std::uint64_t off
   plan.mapped = mapped;
   ETCFS_CHECK(check_far_extents(inode, plan.to));
   ETCFS_CHECK(prepare(inode, plan));
-  if (plan.reservation.blocks() > 0 && d_.policy.mode_of(*inode).allows_in_place(false))
-    d_.space.want_arenas(d_.policy.writable_by_owner(*inode, plan.first, plan.end));
 
   if (admit && !admit(offset)) return Reason::kTooLate;
   rewrite_old_tail(*inode, plan);
@@ -218,6 +216,7 @@ Result<void> FileWriter::check_far_extents(const InodeRef& inode, std::uint64_t 
 Result<void> FileWriter::prepare(const InodeRef& inode, Plan& plan) {
   ETCFS_CHECK(d_.extents.load(inode, std::min(plan.first, inode->size() >> kBlockShift), plan.end));
   learn_mode(*inode);
+  follow_arenas(*inode, plan);
   // A lock release or a suspension may be waiting for mapped pages.
   if (plan.pads)
     plan.padding = d_.padder.prepare(*inode, plan.first, plan.end, std::max(inode->size(), plan.to),
@@ -254,6 +253,17 @@ Result<void> FileWriter::prepare(const InodeRef& inode, Plan& plan) {
     }
     ETCFS_CHECK(reserve(inode, plan, demand));
   }
+}
+
+// Only an arena's owner writes in place. A small file is not worth waiting for another node.
+// Mapped pages never wait, because a suspension has to write them back before the lease expires.
+void FileWriter::follow_arenas(const InodeState& inode, const Plan& plan) {
+  constexpr std::uint64_t kLargeFileBytes = 16 * kMiB;
+  const auto ranges = d_.policy.writable_by_owner(inode, plan.first, plan.end);
+  if (ranges.empty()) return;
+  d_.space.want_arenas(ranges, {.asks_owner = d_.policy.mode_of(inode).allows_in_place(false),
+                                .waits = !d_.host.lease_expired() && !plan.mapped,
+                                .waits_for_owner = inode.size() >= kLargeFileBytes});
 }
 
 std::uint64_t FileWriter::blocks_to_reserve(const InodeState& inode, std::uint64_t first,

@@ -58,6 +58,7 @@ class FileWriter {
   struct Plan;
 
   Result<void> prepare(const InodeRef& inode, Plan& plan);
+  void follow_arenas(const InodeState& inode, const Plan& plan);
   std::uint64_t blocks_to_reserve(const InodeState& inode, std::uint64_t first,
                                   std::uint64_t end) const;
   SpaceDemand demand_of(const InodeState& inode, const Plan& plan) const;
