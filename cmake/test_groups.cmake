@@ -9,7 +9,7 @@ etcfs_test_group(src/check adversary check image)
 etcfs_test_group(src/check repair/fsck repair/volumes)
 etcfs_test_group(src/cluster lock_service lock_soak locks/parts)
 etcfs_test_group(src/cluster lock_modes locks/handoff_policy locks/lock_table membership monitoring/storage_monitor)
-etcfs_test_group(src/fs advisory/lock_list cache/entry_log durability/loss_ledger permissions/permissions
+etcfs_test_group(src/fs advisory/lock_list cache/entry_log cache/name_ranges durability/loss_ledger permissions/permissions
                  snapshots/schedule_rules store/family_contents)
 etcfs_test_group(src/fs file/allocate file/components file/file_random file/write_back)
 etcfs_test_group(src/fs file/file_io file/space_admission file/together)

@@ -879,6 +879,16 @@ add_directed([
      "MakesRoomFor"),
 ], "scenario_test LastClose")
 add_directed([
+    ("trim: an uncommitted file goes", "src/fs/load/family_trimmer.cc",
+     "file.stored_by() <= d_.stream.last_committed()", "true", "TrimmingKeeps"),
+    ("trim: an uncommitted removal goes", "src/fs/cache/directory.cc", "if (!committed(it->second)) continue;", "",
+     "TrimmingKeeps"),
+    ("trim: a file that the kernel uses goes", "src/fs/kernel/inode_retainer.cc", "return !may_use(ino);",
+     "return true;", "ABusyOne"),
+    ("listing: new names are shown", "src/fs/namespace/paged_listing.cc", "if (cookie >= from_.end) continue;", "",
+     "AListingShows"),
+], "scenario_test LargeDirectory")
+add_directed([
     ("space: a recount defeats a claim", "src/block/space/arena_ownership.cc",
      "any_changed = any_changed || changed;", "", "ARecountDoesNot"),
     ("space: a claim merges nothing", "src/block/space/arena_ownership.cc",

@@ -176,6 +176,11 @@ void World::configure(const Slot& slot, daemon::NodeConfig& config) const {
     config.fs.single_loads = 2;
     config.fs.least_known_names = 2;
   }
+  // In half of those, files and names also leave the cache while they are locked.
+  if (options_.seed % 4 == 3) {
+    config.fs.cache = {.scanned_files = 1, .name_bytes = 256};
+    config.fs.cached_inodes = 4;
+  }
   // The mover works wherever there is the least reason to.
   config.fs.mover = {.quiet = 200ms, .look = 50ms, .many_pieces = 2, .free_arenas = 1};
   // So does the scrubber. It logs every finding and every freed leak as an ERROR, which fails the

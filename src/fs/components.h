@@ -99,7 +99,7 @@ struct Components : private FileHost {
   // cache/
   RemovedInodes removed{[this](Ino ino) { return coherence.may_use(ino); }};
   ContentionHints hints;
-  MetadataCache cache{{d.stream, d.locks}};
+  MetadataCache cache{{d.stream, d.locks, options.cache}};
 
   // store/
   RecordReader reader{{d.kv, d.stream, lifecycle}};
@@ -125,13 +125,15 @@ struct Components : private FileHost {
 
   // load/
   FamilyAllocator family_numbers{{d.keys, reader, guarded, limits, damage}};
-  RetainedDirectories retained{{d.grants, options.least_known_names}};
+  RetainedDirectories retained{{d.grants, options.least_known_names, options.cache}};
   DirectoryPrefetcher prefetcher{{d.stream, d.membership, d.locks, lifecycle, cache}};
   MetadataLoader loader{{coherence, d.keys, d.locks, d.space, reader, removed, hints, cache, damage,
                          open_refs, retained, prefetcher, options.load_page, options.single_loads}};
   WalkRequester walks{{d.locks, lifecycle, cache, opens}};
-  CacheEvictor evictor{
-      {coherence, d.locks, lifecycle, hints, cache, retained, loader, options.cached_inodes}};
+  ListingAnchors anchors{{d.keys, d.stream, reader}};
+  FamilyTrimmer trimmer{{coherence, d.stream, io, lifecycle, cache, opens, loader}};
+  CacheEvictor evictor{{coherence, d.locks, lifecycle, hints, cache, retained, loader, trimmer,
+                        options.cached_inodes}};
 
   // request/
   ReplyCache reply_cache{{d.memory, lifecycle}};
@@ -164,8 +166,8 @@ struct Components : private FileHost {
   // handoff/
   ReleasePolicy policy{{io, hints, cache, opens, advisory}};
   FileRevoker file_revoker{{d.stream, io, opens}};
-  LockRevoker revoker{
-      {coherence, d.locks, store, lease, cache, open_refs, loader, advisory, file_revoker}};
+  LockRevoker revoker{{coherence, d.locks, store, lease, cache, open_refs, loader, advisory,
+                       file_revoker, trimmer}};
   QueryResponder queries{{coherence, io, lease, cache, opens, options.bytes_per_answer}};
 
   // bodies/
@@ -176,7 +178,7 @@ struct Components : private FileHost {
   EntryBody entry_body{{limits, opens, walks, writer, allocator, deleter, reaper}};
   RenameBody rename_body{{opens, writer, allocator, deleter, reaper}};
   LookupBody lookup_body{{d.keys, d.membership, reader, removed, hints, cache, damage, prefetcher}};
-  ListingBody listing_body{{damage, prefetcher, walks}};
+  ListingBody listing_body{{cache, damage, prefetcher, walks}};
 
   // forward/
   const forward::Policy forward_policy{options.forwarding == Forwarding::kEager};
@@ -231,7 +233,7 @@ struct Components : private FileHost {
   LinkOps link_ops{
       {coherence, entry_body, rename_body, limits, reply_cache, runner, barriers, forwarding}};
   LookupOps lookup_ops{{coherence, lookup_body, runner, forwarding}};
-  ListingOps listing_ops{{coherence, listing_body, cache, runner, mount_point, opener}};
+  ListingOps listing_ops{{coherence, listing_body, cache, runner, mount_point, opener, anchors}};
 
   // rejoin/
   const Rejoin::Deps rejoins{{d.kv, d.keys, d.guard, reader, d.super.overwrite},

@@ -111,7 +111,7 @@ TEST(MetadataLoader, TheCacheWinsOverEtcd) {
     EXPECT_FALSE(root.names.complete());
     Transaction uncommitted(fs.store);
     uncommitted.erase_entry(root, "a");
-    ASSERT_TRUE(fs.loader.load_complete(kRootFamily));
+    ASSERT_TRUE(fs.loader.load_complete(kRootFamily, /*small_only=*/false));
     EXPECT_TRUE(root.names.complete());
     EXPECT_FALSE(root.names.find("a"));
     EXPECT_EQ(root.names.entries().size(), 5U);

@@ -5,6 +5,7 @@
 #include <functional>
 
 #include "base/units.h"
+#include "fs/cache/maps.h"
 
 namespace etcfs::fs {
 
@@ -44,6 +45,7 @@ struct FsOptions {
   std::uint64_t bytes_per_answer = 64 * kKiB;
   std::function<bool()> read_only = [] { return false; };  // a remount changes it
   std::chrono::seconds schedule_hour{3600};                // tests shorten it
+  CacheLimits cache;
   MoverOptions mover;
   AllocationClusterOptions clusters;
   Forwarding forwarding = Forwarding::kAutomatic;

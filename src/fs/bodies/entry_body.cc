@@ -99,7 +99,7 @@ Result<StepNo> EntryBody::rmdir(Attempt& a, const Identity& who, Place place) {
   ETCFS_CHECK(check_not_volume_root(*inode));
   // A damaged directory loses only its name; fsck reconnects its entries.
   if (victim->dir() && !victim->names.entries().empty()) return Reason::kNotEmpty;
-  if (!a.complete(*victim)) return Reason::kRetry;
+  if (!a.any_entry(*victim)) return Reason::kRetry;
   if (victim->dir()) d_.walks.note_removing(*victim);
   const WallTime when = wall_now();
   Transaction txn = d_.writer.begin();

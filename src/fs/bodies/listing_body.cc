@@ -1,6 +1,5 @@
 #include "fs/bodies/listing_body.h"
 
-#include "fs/bodies/listing_position.h"
 #include "rt/wait_account.h"
 
 namespace etcfs::fs {
@@ -30,14 +29,23 @@ Result<FamilyState*> ListingBody::load(Attempt& a, Listing& listing) {
   }
   if (!dir->dir() && d_.damage.affects(listing.ino)) return Reason::kCorrupt;
   if (!dir->dir()) return removed;
-  if (!ListingPosition::decode(listing.offset).plausible(dir->dir()->rec().next_cookie))
-    return Reason::kInvalid;
-  if (!a.complete(*dir)) return Reason::kRetry;
+  const std::uint64_t next_cookie = dir->dir()->rec().next_cookie;
+  ListingPosition& position = listing.position;
+  if (!position.plausible(next_cookie)) return Reason::kInvalid;
+  if (!position.by_name) {
+    const bool may_page = listing.offset == 0 && next_cookie > meta::kFirstCookie &&
+                          next_cookie < ListingPosition::kMaxEndByName;
+    if (!a.complete(*dir, may_page)) return Reason::kRetry;
+    if (may_page && d_.cache.is_paged(*dir))
+      position = {0, next_cookie, /*by_name=*/true};
+    else if (d_.cache.is_paged(*dir))
+      dir->history.note_sorted();
+  }
   listing.wants_files =
       listing.with_attributes && !listing.tried_files && a.usable(family).files.none();
   if (listing.wants_files) return Reason::kWouldBlock;
-  if (listing.offset == 0 && d_.prefetcher.prefetch_children(*dir) && listing.with_attributes &&
-      !listing.waited_for_children)
+  if (listing.offset == 0 && !position.by_name && d_.prefetcher.prefetch_children(*dir) &&
+      listing.with_attributes && !listing.waited_for_children)
     return Reason::kWouldBlock;
   dir->history.note_listed();
   return dir;

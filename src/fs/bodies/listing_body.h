@@ -3,6 +3,7 @@
 
 #include <cstdint>
 
+#include "fs/bodies/listing_position.h"
 #include "fs/load/directory_prefetcher.h"
 #include "fs/load/walk_requester.h"
 #include "fs/request/attempt.h"
@@ -12,6 +13,7 @@ namespace etcfs::fs {
 class ListingBody {
  public:
   struct Deps {
+    const MetadataCache& cache;
     const Damage& damage;
     DirectoryPrefetcher& prefetcher;
     WalkRequester& walks;
@@ -24,14 +26,16 @@ class ListingBody {
     const std::uint64_t offset;
     const bool with_attributes;
     bool wants_files = false, tried_files = false, waited_for_children = false;
+    ListingPosition position = ListingPosition::decode(offset);  // load() chooses that of offset 0
   };
 
   // Both return null for a removed directory, which is empty.
   Result<FamilyState*> open(Attempt& a, Ino ino);
-  // All entries are cached. After kWouldBlock the caller runs fetch(), which blocks, and tries
-  // again.
+  // All entries are cached, unless the position is by name. After kWouldBlock the caller runs
+  // fetch(), which blocks, and tries again.
   Result<FamilyState*> load(Attempt& a, Listing& listing);
   Result<void> fetch(Listing& listing);
+  void note_all_names_listed(FamilyState& dir) { d_.prefetcher.prefetch_children(dir); }
 
  private:
   const Deps d_;

@@ -93,7 +93,7 @@ class Rename {
         victim_ = a_.names(to_.entry->ino.family(), LockMode::kExclusive);
         if (!victim_) return Reason::kRetry;
         if (!victim_->names.entries().empty()) return Reason::kNotEmpty;
-        if (!a_.complete(*victim_)) return Reason::kRetry;
+        if (!a_.any_entry(*victim_)) return Reason::kRetry;
       }
     }
     if (cross()) ETCFS_CHECK(check_parents(dir));

@@ -139,6 +139,8 @@ class AccessHistory {
   Time last_used() const { return last_used_; }
   void note_listed() { listed_at_ = rt::now(); }  // a part of the directory
   Time listed_at() const { return listed_at_; }
+  void note_sorted() { sorted_at_ = rt::now(); }  // a paged directory is listed by cookie
+  Time sorted_at() const { return sorted_at_; }
   // A small file is read from the device. True if that continues a traversal of the directory.
   bool note_small_read() {
     return rt::now() <= std::max(listed_at_, std::exchange(small_read_at_, rt::now())) + 1s;
@@ -154,7 +156,7 @@ class AccessHistory {
   }
 
  private:
-  Time last_used_{}, listed_at_{}, small_read_at_{};
+  Time last_used_{}, listed_at_{}, small_read_at_{}, sorted_at_ = Time::min();
   std::uint64_t walked_ = 0;  // the generation of the directory
   bool prefetched_ = false, handed_over_ = false;
 };

@@ -11,18 +11,23 @@ void for_each_index(const cluster::FileModes& files, Visit visit) {
     for (std::uint32_t index = range.first; index <= range.last; ++index) visit(index);
 }
 
+cluster::FileModes outside(const cluster::FileModes& files) {
+  using cluster::LockMode;
+  return cluster::FileModes::combine(files, LockMode::kExclusive, [](LockMode mode, LockMode all) {
+    return mode == LockMode::kNone ? all : LockMode::kNone;
+  });
+}
+
 }  // namespace
 
 std::vector<InodeRef> FileTable::concerned_by(const cluster::LockRelease& release) const {
   std::vector<InodeRef> files;
-  if (!release.loan) {
-    files.reserve(inodes_.size());
-    for (const auto& [index, file] : inodes_) files.push_back(file);
-    return files;
-  }
-  for_each_index(release.lowered, [&](std::uint32_t index) {
-    if (InodeRef file = find(index)) files.push_back(std::move(file));
-  });
+  const cluster::FileModes concerned =
+      release.loan ? release.lowered : merge(release.lowered, outside(release.keep.files));
+  for (const meta::FileRange& range : concerned.ranges())
+    for (auto it = inodes_.lower_bound(range.first); it != inodes_.end() && it->first <= range.last;
+         ++it)
+      files.push_back(it->second);
   return files;
 }
 
@@ -74,15 +79,25 @@ void FileTable::sweep_tombstones(StepNo committed) {
         [committed](const auto& tombstone) { return tombstone.second <= committed; });
 }
 
+void FileTable::forget(const InodeState& file, bool ends_loads) {
+  // A load in flight may have read the record before this node's change.
+  if (ends_loads || file.stored_by() != StepNo{}) generation_ = next_generation();
+  complete_ = false;
+  trimmed_ = true;
+  inodes_.erase(file.ino.index());
+}
+
 void FileTable::keep_only(const cluster::FileModes& keep) {
   generation_ = next_generation();
   const auto goes = [&](const auto& item) {
     return keep.at(item.first) == cluster::LockMode::kNone;
   };
-  std::erase_if(inodes_, goes);
+  const cluster::FileModes released = outside(keep);
+  for (const meta::FileRange& range : released.ranges())
+    inodes_.erase(inodes_.lower_bound(range.first), inodes_.upper_bound(range.last));
   std::erase_if(tombstones_, goes);
   if (!keep.none()) return;
-  complete_ = false;
+  complete_ = trimmed_ = false;
   single_loads_ = 0;
 }
 

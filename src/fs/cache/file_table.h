@@ -6,6 +6,7 @@
 #pragma once
 
 #include <cstdint>
+#include <map>
 #include <unordered_map>
 #include <vector>
 
@@ -17,7 +18,7 @@ namespace etcfs::fs {
 
 class FileTable {
  public:
-  using Inodes = std::unordered_map<std::uint32_t, InodeRef>;  // by index
+  using Inodes = std::map<std::uint32_t, InodeRef>;  // by index
   static constexpr StepNo kNotAppended{UINT64_MAX};
 
   const Inodes& all() const { return inodes_; }
@@ -31,7 +32,7 @@ class FileTable {
   bool knows(std::uint32_t index) const {
     return complete_ || inodes_.contains(index) || tombstones_.contains(index);
   }
-  // The cached files that the release may concern. For a loan, finding them takes no scan.
+  // The cached files whose lock the release lowers.
   std::vector<InodeRef> concerned_by(const cluster::LockRelease& release) const;
   // Whether an operation still pins a deleted file whose lock the release lowers.
   bool has_pinned_deletion(const cluster::LockRelease& release);
@@ -59,6 +60,12 @@ class FileTable {
     if (!inodes_.contains(index)) tombstones_.try_emplace(index, StepNo{});
   }
   unsigned count_single_load() { return ++single_loads_; }
+  // Notes a load. False if files have been dropped and this one is far from the previous load: its
+  // neighbours would then only displace others.
+  bool expects_neighbours(std::uint32_t index, std::uint32_t distance) {
+    const std::uint32_t previous = std::exchange(last_load_, index);
+    return !trimmed_ || std::max(index, previous) - std::min(index, previous) <= distance;
+  }
 
  private:
   friend class MetadataCache;  // counts the inodes, and knows which steps have committed
@@ -67,10 +74,12 @@ class FileTable {
   void erase(const InodeState& file, StepNo by);
   // Removes the tombstones up to this step if there are many.
   void sweep_tombstones(StepNo committed);
+  void forget(const InodeState& file, bool ends_loads);
   void keep_only(const cluster::FileModes& keep);
   void drop_moved(const cluster::LockRelease& loan);
 
-  bool complete_ = false;
+  bool complete_ = false, trimmed_ = false;
+  std::uint32_t last_load_ = 0;
   unsigned single_loads_ = 0;
   std::uint64_t generation_ = next_generation();
   Inodes inodes_;

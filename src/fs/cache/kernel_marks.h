@@ -3,6 +3,7 @@
 // fs/kernel.
 #pragma once
 
+#include <boost/intrusive/list.hpp>
 #include <cstddef>
 #include <cstdint>
 #include <optional>
@@ -28,13 +29,24 @@ class InodeMarks {
   bool acl_ = false;          // the kernel caches an ACL without a timeout
 };
 
-class NameMark {
+struct DirEntry;
+
+// A thread may still act on a name for this long after the kernel's copy has timed out.
+inline constexpr Nanos kRecentlyResolved = std::chrono::seconds(1);
+
+class NameMark : public boost::intrusive::list_base_hook<
+                     boost::intrusive::link_mode<boost::intrusive::auto_unlink>> {
   friend class CachedReplies;
-  mutable Time until_{};  // the kernel may resolve the name from its cache until then
+  friend class Directory;
+  bool lapsed(Time now) const { return until_ == Time{} || until_ + kRecentlyResolved <= now; }
+  const std::pair<const std::string, DirEntry>* entry_ = nullptr;  // in its Directory
+  Time until_{};  // the kernel may resolve the name from its cache until then
 };
 
 class ReplyMarks {
   friend class CachedReplies;
+  // The entries whose marks may not have lapsed, the oldest first.
+  boost::intrusive::list<NameMark, boost::intrusive::constant_time_size<false>> names_;
   std::unordered_map<std::string, Time, StringHash, std::equal_to<>> negatives_;  // with timeouts
   std::size_t negatives_sweep_ = kLeastSweep;
   Time names_given_{}, attributes_given_{};  // the last replies with a timeout

@@ -8,6 +8,13 @@
 
 namespace etcfs::fs {
 
+// Beyond these sizes, nothing may visit all of a family's entries or files without yielding.
+struct CacheLimits {
+  std::size_t sorted_entries = 32'768;  // a larger directory is loaded and listed in pages
+  std::size_t scanned_files = 8192;     // of more cached files, a release first drops the idle ones
+  std::size_t name_bytes = std::size_t{128} << 20;  // of all large families together
+};
+
 inline constexpr std::size_t kLeastSweep = 4096;
 // For entries that lapse without an event: looks through `map` when it has `at` of them, and next
 // when there are twice as many as stayed.

@@ -4,6 +4,7 @@
 
 #include <deque>
 #include <memory>
+#include <set>
 #include <span>
 #include <unordered_map>
 #include <utility>
@@ -21,6 +22,7 @@ class MetadataCache {
   struct Deps {
     const meta::CommitStream& stream;
     cluster::LockService& locks;
+    CacheLimits limits{};
   };
   explicit MetadataCache(const Deps& deps) : d_(deps) {}
 
@@ -31,6 +33,20 @@ class MetadataCache {
   InodeRef find_file(Ino ino) const;         // null if it is not cached
   const Families& families() const { return families_; }
   std::size_t inode_count() const { return inode_count_; }
+  const CacheLimits& limits() const { return d_.limits; }
+  bool is_paged(const FamilyState& fam) const {
+    return fam.names.size() > d_.limits.sorted_entries;
+  }
+  bool has_many_files(const FamilyState& fam) const {
+    return fam.files.all().size() > d_.limits.scanned_files;
+  }
+  void note_used(FamilyState& fam) {
+    fam.history.note_used();
+    if (has_many_files(fam) || fam.names.bytes() > d_.limits.name_bytes / 128)
+      large_.insert(fam.family);
+  }
+  // The families that have taken much memory, and are therefore trimmed while they are locked.
+  const std::set<Family>& large_families() const { return large_; }
   // The mode in which an operation may use this file now.
   LockMode file_lock(Ino ino) const { return d_.locks.usable(ino.family()).files.at(ino.index()); }
   bool is_releasing(Family f) const { return d_.locks.release_of(f) != nullptr; }
@@ -63,10 +79,19 @@ class MetadataCache {
   void cancel_deletion(Ino ino);
   void delete_directory(FamilyState& fam);
 
+  // Drops a file whose record etcd has. `ends_loads`: a load of all files may have passed it.
+  void forget_file(FamilyState& fam, InodeState& file, bool ends_loads) {
+    evict(file);
+    fam.files.forget(file, ends_loads);
+  }
+
   // After a lock release.
   void drop_names(FamilyState& fam);
   void drop_files(FamilyState& fam, const LockRelease& release);
-  void drop_family(Family f) { families_.erase(f); }
+  void drop_family(Family f) {
+    families_.erase(f);
+    large_.erase(f);
+  }
 
   // Pins a file for a change in the background. False if its exclusive lock is not usable.
   bool try_pin(InodeState& inode);
@@ -82,6 +107,7 @@ class MetadataCache {
 
   const Deps d_;
   Families families_;
+  std::set<Family> large_;
   std::size_t inode_count_ = 0;
   InodeRef root_;
   ForwardingMarks forwarding_;

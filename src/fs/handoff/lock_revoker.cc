@@ -8,6 +8,7 @@ std::vector<meta::Mutation> LockRevoker::prepare_release(Family f, const LockRel
     d_.locks.close(f);
     return {};
   }
+  d_.trimmer.before_release(*fam, release);
   d_.kernel.revoke(*fam, release, d_.file_revoker);
   return release_records(*fam, release);
 }

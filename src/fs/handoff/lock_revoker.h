@@ -13,6 +13,7 @@
 #include "fs/kernel/coherence.h"
 #include "fs/lifecycle/lease_monitor.h"
 #include "fs/lifetime/inode_allocator.h"
+#include "fs/load/family_trimmer.h"
 #include "fs/load/metadata_loader.h"
 #include "fs/open/open_references.h"
 #include "fs/store/transaction.h"
@@ -31,6 +32,7 @@ class LockRevoker {
     MetadataLoader& loader;
     Advisory& advisory;
     FileRevoker& file_revoker;
+    FamilyTrimmer& trimmer;
   };
   explicit LockRevoker(const Deps& deps) : d_(deps) {}
 

@@ -105,9 +105,9 @@ void ReleasePolicy::release_with_directory(const FamilyState& fam, FileModes& ke
 void ReleasePolicy::share_with_reader(const FamilyState& fam, FileModes& keep) const {
   std::vector<std::uint32_t> written;
   std::size_t dirty = 0;
-  for (const auto& [index, inode] : fam.files.all()) {
+  for (const InodeState* inode : candidates(fam)) {
     if (has_writer(*inode))
-      written.push_back(index);
+      written.push_back(inode->ino.index());
     else if (d_.io.is_dirty(*inode))
       ++dirty;
   }
@@ -122,18 +122,31 @@ void ReleasePolicy::share_with_reader(const FamilyState& fam, FileModes& keep) c
 void ReleasePolicy::yield_idle_files(const FamilyState& fam, LockMode asked, bool spread,
                                      LockModes& keep) const {
   std::vector<std::uint32_t> in_use;
-  std::uint32_t last = 0;
+  const std::uint32_t last = fam.files.all().empty() ? 0 : fam.files.all().rbegin()->first;
   const bool exclusive = asked == LockMode::kExclusive;
-  for (const auto& [index, inode] : fam.files.all()) {
-    last = std::max(last, index);
+  for (const InodeState* inode : candidates(fam)) {
     if (spread ? has_writer(*inode) || (exclusive && is_active(*inode)) : busy(*inode))
-      in_use.push_back(index);
+      in_use.push_back(inode->ino.index());
   }
   std::sort(in_use.begin(), in_use.end());
   weaken(keep.files, exclusive && spread ? LockMode::kNone : LockMode::kShared,
          merge(ranges_over(in_use), unused_indices(fam)));
   if (exclusive && fam.files.complete() && keep.names != LockMode::kExclusive)
     release_range(keep.files, std::max(last + 1, fam.numbers.next()), kMaxIndex);
+}
+
+// The files that may be in use. Among many, only the newest and the open ones are examined.
+std::vector<const InodeState*> ReleasePolicy::candidates(const FamilyState& fam) const {
+  std::vector<const InodeState*> files;
+  const FileTable::Inodes& all = fam.files.all();
+  auto it = all.rbegin();
+  for (; it != all.rend() && files.size() < d_.cache.limits().scanned_files; ++it)
+    files.push_back(it->second.get());
+  if (it == all.rend()) return files;
+  for (const Ino ino : d_.opens.in_family(fam.family))
+    if (const InodeRef file = fam.files.find(ino.index()); file && ino.index() <= it->first)
+      files.push_back(file.get());
+  return files;
 }
 
 bool ReleasePolicy::busy(const InodeState& inode) const {

@@ -31,6 +31,7 @@ class ReleasePolicy {
   void release_with_directory(const FamilyState& fam, FileModes& keep) const;
   void share_with_reader(const FamilyState& fam, FileModes& keep) const;
   void yield_idle_files(const FamilyState& fam, LockMode asked, bool spread, LockModes& keep) const;
+  std::vector<const InodeState*> candidates(const FamilyState& fam) const;
   bool busy(const InodeState& inode) const;
   bool is_active(const InodeState& inode) const;
   bool has_writer(const InodeState& inode) const;

@@ -11,7 +11,6 @@ namespace etcfs::fs {
 namespace {
 
 constexpr Nanos kExpiryMargin = 20ms;
-constexpr Nanos kRecentlyResolved = 1s;
 // An expiry that takes longer than this is probably blocked.
 constexpr Nanos kExpiryPatience = 5ms, kExpiryPatiencePerName = 20us;
 
@@ -31,8 +30,17 @@ Time CachedReplies::note_timeout(ReplyMarks& marks, Nanos timeout) {
   return until;
 }
 
+void CachedReplies::mark(ReplyMarks& marks, const DirEntry& entry, Time until) {
+  ETCFS_ASSERT(entry.kernel.entry_ && &entry.kernel.entry_->second == &entry);
+  entry.kernel.until_ = until;
+  entry.kernel.unlink();
+  while (!marks.names_.empty() && marks.names_.front().lapsed(marks.names_given_))
+    marks.names_.pop_front();
+  marks.names_.push_back(entry.kernel);
+}
+
 void CachedReplies::note_name(FamilyState& dir, const DirEntry& entry, Nanos timeout) {
-  entry.kernel.until_ = note_timeout(dir.kernel.replies, timeout);
+  mark(dir.kernel.replies, entry, note_timeout(dir.kernel.replies, timeout));
 }
 
 void CachedReplies::note_absent(FamilyState& dir, std::string_view name, Nanos timeout) {
@@ -53,7 +61,7 @@ void CachedReplies::confirm_created(FamilyState& fam, Handle handle) {
 
 void CachedReplies::note_moved(FamilyState& dir, std::string_view name, const DirEntry& source) {
   ReplyMarks& marks = dir.kernel.replies;
-  dir.names.find(name)->kernel.until_ = source.kernel.until_;
+  mark(marks, *dir.names.find(name), source.kernel.until_);
   marks.names_given_ = rt::now();
   marks.names_until_ = std::max(marks.names_until_, source.kernel.until_);
 }
@@ -76,7 +84,8 @@ void CachedReplies::expire_names(FamilyState& fam) {
   };
   std::vector<std::string> names;
   std::vector<Held> held;
-  for (auto& [name, entry] : fam.names.entries()) {
+  for (const NameMark& marked : marks.names_) {
+    const auto& [name, entry] = *marked.entry_;
     if (entry.kernel.until_ > start) {
       names.push_back(name);
       held.push_back({name, entry.ino, entry.kernel.until_});
@@ -160,10 +169,10 @@ void CachedReplies::revoke_late_reply(Time since, std::span<const Ino> inodes) {
     ReplyMarks& marks = fam->kernel.replies;
     if (marks.names_given_ < since) continue;
     std::vector<std::string> names;
-    for (auto& [name, entry] : fam->names.entries())
-      if (entry.kernel.until_ > since) {
-        entry.kernel.until_ += by;
-        names.push_back(name);
+    for (NameMark& marked : marks.names_)
+      if (marked.until_ > since) {
+        marked.until_ += by;
+        names.push_back(marked.entry_->first);
       }
     for (auto& [name, until] : marks.negatives_)
       if (until > since) {

@@ -44,7 +44,10 @@ class CachedReplies {
   // The entry was removed without a request of the kernel, so a release must expire it too.
   static void note_removed(FamilyState& dir, std::string_view name);
   static Time names_until(const FamilyState& dir) { return dir.kernel.replies.names_until_; }
-  static void forget_names(FamilyState& dir) { dir.kernel.replies.negatives_.clear(); }
+  static void forget_names(FamilyState& dir) {
+    dir.kernel.replies.negatives_.clear();
+    dir.kernel.replies.names_.clear();
+  }
 
   // Blocks until the kernel resolves no name of the directory from its cache, or until the
   // directory is in StaleNames. The caller must invalidate its attributes once during the release.
@@ -61,6 +64,7 @@ class CachedReplies {
   void reply_sent(RequestContext& request);
 
  private:
+  static void mark(ReplyMarks& marks, const DirEntry& entry, Time until);
   Time note_timeout(ReplyMarks& marks, Nanos timeout);  // returns its end
   // False if the names have timed out instead, or may still be cached.
   bool expire_or_defer(Family directory, std::vector<std::string> names, Time timeout);

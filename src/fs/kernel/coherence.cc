@@ -57,7 +57,9 @@ OpenReply KernelCoherence::reply_opendir(FamilyState& dir, Handle handle) {
   const bool cache = !k_.d.cache.is_releasing(dir.family) &&
                      !k_.d.cache.forwarding().is_served(dir.family) &&
                      k_.d.opens.info(dir.dir()->ino)->handles == 1;
-  const bool keep = cache && KernelCopies::reuses_listing(dir) &&
+  const bool sorted = dir.names.complete() && !k_.d.cache.is_paged(dir);
+  if (cache && !sorted) KernelCopies::begin_paged_listing(dir);
+  const bool keep = cache && sorted && KernelCopies::reuses_listing(dir) &&
                     (!worth_listing_again(dir) || k_.d.locks.contended(dir.family));
   return {.handle = handle, .keep_cache = keep, .cache_readdir = cache};
 }
@@ -256,6 +258,33 @@ bool KernelCoherence::retain(Ino file) { return k_.retainer.protect(file); }
 void KernelCoherence::await_forget() { k_.retainer.await_forget(); }
 
 void KernelCoherence::prune(std::vector<Ino> idle) { k_.d.kernel.prune(std::move(idle)); }
+
+void KernelCoherence::evict(const std::vector<InodeRef>& sorted) {
+  std::vector<Ino> inodes;
+  inodes.reserve(sorted.size());
+  for (const InodeRef& file : sorted) inodes.push_back(file->ino);
+  k_.retainer.evict_idle(std::move(inodes));
+  // An invalidation could overtake a reply for any other file.
+  std::vector<InodeRef> idle;
+  for (const InodeRef& file : sorted)
+    if (KernelCopies::has_copies(*file) && !file->gone() && !file->used_within(kReplySlack) &&
+        !k_.d.opens.is_open(file->ino) && k_.retainer.is_idle(file->ino))
+      idle.push_back(file);
+  k_.copies.invalidate(idle);
+}
+
+bool KernelCoherence::let_go(InodeState& file) {
+  if (KernelCopies::has_copies(file) || k_.copies.may_have_pages(file) ||
+      !k_.retainer.is_idle(file.ino))
+    return false;
+  k_.copies.invalidate_acl(file);
+  k_.references.note_unlocked(file.ino);
+  return true;
+}
+
+bool KernelCoherence::has_cached_pages(const InodeState& file) {
+  return KernelCopies::has_pages(file);
+}
 
 void KernelCoherence::announce_orphan(const InodeState& file, Time deadline) {
   k_.d.kernel.teach_size(file.ino, file.size(), deadline);

@@ -116,6 +116,11 @@ class KernelCoherence {
   bool retain(Ino file);
   void await_forget();  // of the last retained file; blocks briefly
   void prune(std::vector<Ino> idle);
+  // A release looks only at cached files. Before locked files leave the cache, evict() therefore
+  // takes them from the kernel, which blocks. let_go() is false for one that must stay even so.
+  void evict(const std::vector<InodeRef>& sorted);
+  bool let_go(InodeState& file);
+  static bool has_cached_pages(const InodeState& file);
   void announce_orphan(const InodeState& file, Time deadline);  // blocks
 
   // Locks. revoke() invalidates what the release ends, closes the lock and has `dirty` store the

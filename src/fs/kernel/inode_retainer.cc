@@ -51,7 +51,12 @@ void InodeRetainer::release(Ino ino) {
   if (auto node = retained_.extract(ino)) files_.close(node.mapped().handle);
 }
 
-// Returns the files that the kernel may still use.
+bool InodeRetainer::is_idle(Ino ino) {
+  if (kernel_.can_evict()) return !may_use(ino);
+  const KernelReferences::Reference* reference = references_.find(ino);
+  return !reference || rt::now() >= reference->last_lookup + kLookupGrace;
+}
+
 std::vector<Ino> InodeRetainer::evict_idle(std::vector<Ino> files) {
   const auto forgotten = [this](Ino ino) { return !references_.find(ino); };
   std::vector<Ino> busy;

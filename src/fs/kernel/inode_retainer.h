@@ -37,6 +37,10 @@ class InodeRetainer {
   // For files whose lock is being released, once no lookup can return them any more: evicts the
   // idle ones from the kernel and retains the others. Blocks.
   void protect_unlocked(std::vector<Ino> files);
+  // Returns those of the sorted files that the kernel may still use. Blocks.
+  std::vector<Ino> evict_idle(std::vector<Ino> files);
+  // True if a release of the file's lock would not retain it.
+  bool is_idle(Ino ino);
   // For a handle of a previous process or epoch.
   void adopt(Ino ino, Handle handle) { retain(ino, handle, /*inherited=*/true); }
   void on_forget(Ino ino);
@@ -59,7 +63,6 @@ class InodeRetainer {
   void release(Ino ino);
   void note_still_used(Ino ino, Time at);
   void check_due();
-  std::vector<Ino> evict_idle(std::vector<Ino> files);
 
   KernelCache& kernel_;
   KernelReferences& references_;

@@ -136,6 +136,14 @@ void KernelCopies::invalidate_all() {
   }
 }
 
+void KernelCopies::invalidate(const std::vector<InodeRef>& sorted) {
+  const InvalidationScope in_progress(d_.pending, running_);
+  std::vector<Ino> files;
+  for (const InodeRef& file : sorted)
+    if (take_copies(*file)) files.push_back(file->ino);
+  if (!files.empty()) d_.pages.invalidate(files);
+}
+
 void KernelCopies::wait_until_idle() {
   d_.pending.wait([this] { return running_ == 0; });
 }

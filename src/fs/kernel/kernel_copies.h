@@ -64,6 +64,11 @@ class KernelCopies {
 
   // For the only handle of a directory: whether the kernel may keep the listing that it has.
   static bool reuses_listing(FamilyState& dir);
+  // Replaces it for a directory that may be listed by name. The kernel never keeps such a listing.
+  static void begin_paged_listing(FamilyState& dir) {
+    dir.kernel.listing.clear();
+    dir.kernel.listing.version_ = ListingCache::Version{};
+  }
   static void note_listed(FamilyState& dir) { dir.kernel.listing.note_listed(); }
   static bool take_listing(FamilyState& dir) { return dir.kernel.listing.clear(); }
 
@@ -78,6 +83,7 @@ class KernelCopies {
 
   // Blocks until the kernel has no copies, or the suspension has ended.
   void invalidate_all();
+  void invalidate(const std::vector<InodeRef>& sorted);  // under their lock; blocks
   // invalidate_all() clears the marks first, so they are reliable only after this wait.
   void wait_until_idle();
   // After fencing: invalidate_all(), and a wait for the invalidations of other fibers.
@@ -91,7 +97,7 @@ class KernelCopies {
 
   const Deps d_;
   std::map<Ino, Kept> inherited_, unlocked_acls_;
-  std::size_t running_ = 0;  // calls of invalidate_all()
+  std::size_t running_ = 0;  // calls of invalidate() and invalidate_all()
 };
 
 }  // namespace etcfs::fs

@@ -1,5 +1,6 @@
 // CacheEvictor: limits the number of cached inodes by releasing idle families, least recently used
-// first. It also asks the kernel to forget their inodes.
+// first. It also asks the kernel to forget their inodes. If that is not enough, it trims large
+// families.
 #pragma once
 
 #include <algorithm>
@@ -11,6 +12,7 @@
 #include "fs/cache/metadata_cache.h"
 #include "fs/kernel/coherence.h"
 #include "fs/lifecycle/lifecycle.h"
+#include "fs/load/family_trimmer.h"
 #include "fs/load/metadata_loader.h"
 
 namespace etcfs::fs {
@@ -25,6 +27,7 @@ class CacheEvictor {
     MetadataCache& cache;
     RetainedDirectories& retained;
     const MetadataLoader& loader;
+    FamilyTrimmer& trimmer;
     std::size_t max_inodes;
   };
   explicit CacheEvictor(const Deps& deps) : d_(deps) {}
@@ -44,6 +47,8 @@ inline void CacheEvictor::run() {
     d_.lifecycle.wait_for_wakeup(200ms);
     d_.hints.expire();
     d_.retained.expire();
+    while (d_.retained.free_some()) rt::yield_to_all();
+    if (!d_.lifecycle.stopping()) d_.trimmer.limit_names();
     if (d_.lifecycle.stopping() || d_.cache.inode_count() <= d_.max_inodes) continue;
     std::vector<std::pair<Time, FamilyState*>> idle;
     const Time cutoff = rt::now() - kMinIdle;
@@ -58,11 +63,14 @@ inline void CacheEvictor::run() {
     for (auto& [when, fam] : idle) {
       if (excess == 0) break;
       victims.push_back(fam->family);
-      for (const auto& [index, inode] : fam->files.all()) inodes.push_back(inode->ino);
+      if (!d_.cache.has_many_files(*fam))  // or else its release evicts them
+        for (const auto& [index, inode] : fam->files.all()) inodes.push_back(inode->ino);
       if (fam->dir()) inodes.push_back(fam->dir()->ino);
       excess -= std::min(excess, fam->files.all().size() + 1);
     }
     d_.locks.release_idle(victims);
+    if (excess > 0)
+      d_.trimmer.limit_files(d_.cache.inode_count() - std::min(excess, d_.cache.inode_count()));
     rt::sleep_for(100ms);
     // A family that is locked now is in use.
     std::erase_if(inodes, [this](Ino ino) { return !d_.locks.usable(ino.family()).none(); });

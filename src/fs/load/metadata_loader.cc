@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <memory>
+#include <type_traits>
 #include <utility>
 
 #include "meta/paged_range.h"
@@ -12,6 +13,10 @@ namespace {
 
 constexpr std::int64_t kMaxChangedEntries = 4096;
 constexpr std::uint32_t kNeighbours = 512;  // inodes that are loaded together
+// A paged directory is loaded along with its lookups, at a fixed cost for each.
+constexpr std::int64_t kPageEntries = 2048;
+constexpr unsigned kLookupsPerPage = 32;
+constexpr std::size_t kRecentPages = 64;
 
 }  // namespace
 
@@ -36,7 +41,7 @@ class MetadataLoader::BulkLoad {
 
 template <class Part>
 Result<bool> MetadataLoader::scan(Family f, Part FamilyState::*part, const std::string& prefix,
-                                  const RecordSink& take) {
+                                  std::size_t most, const RecordSink& take) {
   FamilyState* fam = d_.cache.find_family(f);
   if (!fam) return false;
   const std::uint64_t generation = (fam->*part).generation();
@@ -48,6 +53,8 @@ Result<bool> MetadataLoader::scan(Family f, Part FamilyState::*part, const std::
     if (!fam || (fam->*part).generation() != generation) return false;
     for (auto& kv : reply.kvs) take(*fam, kv);
     if (range.done()) return true;
+    if constexpr (std::is_same_v<Part, Directory>) fam->names.learn_count(reply.count);
+    if (std::cmp_greater(reply.count, most)) return false;
   }
 }
 
@@ -104,9 +111,12 @@ void MetadataLoader::unload(FamilyState& fam, const LockRelease& release) {
 Result<void> MetadataLoader::load_entry(Ino directory, const std::string& name) {
   FamilyState* fam = d_.cache.find_family(directory.family());
   if (!fam || !fam->names.loaded()) return {};
-  if (fam->names.count_single_load() > d_.max_single_loads ||
-      d_.retained.is_worth_comparing(directory.family()))
-    return load_names(directory.family());
+  const unsigned loads = fam->names.count_single_load();
+  if (d_.cache.is_paged(*fam)) {
+    if (loads % kLookupsPerPage == 0) return load_page(directory.family(), "");
+  } else if (loads > d_.max_single_loads || d_.retained.is_worth_comparing(directory.family())) {
+    return load_names(directory.family(), /*small_only=*/true);
+  }
   const auto generation = fam->names.generation();
   ETCFS_TRY(auto reply, d_.reader.range({.key = d_.keys.dirent(directory, name)}));
   fam = d_.cache.find_family(directory.family());
@@ -124,7 +134,8 @@ Result<void> MetadataLoader::load_inode(Ino ino) {
   if (!fam || d_.cache.file_lock(ino) == LockMode::kNone) return {};
   const std::uint64_t generation = fam->files.generation(), began = next_generation();
   meta::RangeOp op{.key = d_.keys.inode(ino)};
-  if (fam->files.count_single_load() > d_.max_single_loads) {
+  if (fam->files.count_single_load() > d_.max_single_loads &&
+      fam->files.expects_neighbours(ino.index(), 2 * kNeighbours)) {
     const std::uint32_t first = ino.index() - ino.index() % kNeighbours,
                         last = first + kNeighbours - 1;
     op = {.key = d_.keys.inode(Ino(ino.family(), std::max(first, 1u))),
@@ -143,20 +154,61 @@ Result<void> MetadataLoader::load_inode(Ino ino) {
   return {};
 }
 
-Result<void> MetadataLoader::load_complete(Family f) {
-  ETCFS_CHECK(load_names(f));
+// etcd counts all remaining entries for the first request of a PagedRange, so a load continues with
+// one that has been nearby. What that has learned about the density of names needs no lock.
+meta::PagedRange MetadataLoader::pages_from(const std::string& prefix,
+                                            const std::string& name) const {
+  const std::string key = prefix + name;
+  const meta::PagedRange first(
+      {prefix, meta::prefix_end(prefix), std::min(d_.load_page, kPageEntries)});
+  const meta::PagedRange* nearest = &first;
+  for (const meta::PagedRange& pages : recent_pages_)
+    if (pages.request().key > nearest->request().key && pages.request().key <= key)
+      nearest = &pages;
+  if (nearest == &first) return meta::PagedRange({key, first.request().end, first.request().limit});
+  meta::PagedRange pages = *nearest;
+  pages.skip_to(key);
+  return pages;
+}
+
+Result<void> MetadataLoader::load_page(Family f, const std::string& from) {
+  FamilyState* fam = d_.cache.find_family(f);
+  if (!fam || !fam->names.loaded()) return {};
+  const std::uint64_t generation = fam->names.generation();
+  const std::string prefix = d_.keys.entries(Ino(f, 0)), first(fam->names.known().gap_from(from));
+  if (first >= NameRanges::end_of_names()) return {};
+  meta::PagedRange pages = pages_from(prefix, first);
+  meta::RangeReply reply;
+  while (reply.kvs.empty() && !pages.done()) {
+    ETCFS_TRY(reply, d_.reader.range(pages.request()));
+    pages.advance(reply);
+  }
+  if (!pages.done()) recent_pages_.push_front(pages);
+  if (recent_pages_.size() > kRecentPages) recent_pages_.pop_back();
+  fam = d_.cache.find_family(f);
+  if (!fam || fam->names.generation() != generation) return {};
+  for (const meta::KeyValue& kv : reply.kvs) take_entry(*fam, kv);
+  fam->names.learn_count(reply.count);
+  fam->names.learn_range(
+      first, pages.done() ? NameRanges::end_of_names() : pages.request().key.substr(prefix.size()));
+  return {};
+}
+
+Result<void> MetadataLoader::load_complete(Family f, bool small_only) {
+  ETCFS_CHECK(load_names(f, small_only));
   const BulkLoad exclusive(*this, f);
   FamilyState* fam = d_.cache.find_family(f);
   // An interrupted load of the names is repeated first: the directory grows while inodes are read.
   if (!fam || !fam->names.complete()) return {};
   if (d_.locks.usable(f).files.none() || fam->files.complete()) return {};
   const std::uint64_t began = next_generation();
-  ETCFS_TRY(bool valid, scan(f, &FamilyState::files, d_.keys.family_inodes(f),
-                             [&](FamilyState& fam, const meta::KeyValue& kv) {
-                               auto ino = d_.keys.parse_inode(kv.key);
-                               if (ino && ino->is_directory()) return;
-                               take_inode(fam, kv, began);
-                             }));
+  ETCFS_TRY(bool valid,
+            scan(f, &FamilyState::files, d_.keys.family_inodes(f), d_.cache.limits().sorted_entries,
+                 [&](FamilyState& fam, const meta::KeyValue& kv) {
+                   auto ino = d_.keys.parse_inode(kv.key);
+                   if (ino && ino->is_directory()) return;
+                   take_inode(fam, kv, began);
+                 }));
   if (valid) d_.cache.set_all_files_loaded(d_.cache.family(f));
   return {};
 }
@@ -168,6 +220,7 @@ void MetadataLoader::take_directory(FamilyState& fam, FamilyContents& contents) 
   d_.removed.note_locked(directory, fam.dir() || d_.damage.affects(directory));
   const std::uint32_t reserved = contents.note.first_reserved;
   if (reserved != 0 && fam.allocates_here()) fam.numbers.use_reserved(reserved);
+  fam.names.learn_count(contents.entry_count);
   if (d_.retained.restore(fam)) return;
   for (const auto& kv : contents.entries) take_entry(fam, kv);
   if (!contents.entries_more) fam.names.set_complete();
@@ -222,16 +275,18 @@ void MetadataLoader::decode_inodes(FamilyState& fam, const LockModes& before, co
 
 // The pages need not share a revision: under the lock only this node changes entries, and the cache
 // has those changes.
-Result<void> MetadataLoader::load_names(Family f) {
+Result<void> MetadataLoader::load_names(Family f, bool small_only) {
   const BulkLoad exclusive(*this, f);
   const auto missing = [&] {
     FamilyState* fam = d_.cache.find_family(f);
-    return fam && fam->names.loaded() && !fam->names.complete();
+    return fam && fam->names.loaded() && !fam->names.complete() &&
+           !(small_only && d_.cache.is_paged(*fam));
   };
   if (missing()) ETCFS_CHECK(restore_entries(f));
   if (!missing()) return {};  // or released meanwhile
   ETCFS_TRY(bool valid,
             scan(f, &FamilyState::names, d_.keys.entries(Ino(f, 0)),
+                 small_only ? d_.cache.limits().sorted_entries : SIZE_MAX,
                  [&](FamilyState& fam, const meta::KeyValue& kv) { take_entry(fam, kv); }));
   if (valid) d_.cache.family(f).names.set_complete();
   return {};

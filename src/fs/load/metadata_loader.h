@@ -7,6 +7,7 @@
 #pragma once
 
 #include <cstdint>
+#include <deque>
 #include <functional>
 #include <set>
 #include <string>
@@ -23,6 +24,7 @@
 #include "fs/open/open_references.h"
 #include "fs/store/family_contents.h"
 #include "fs/store/record_reader.h"
+#include "meta/paged_range.h"
 #include "meta/schema/keys.h"
 
 namespace etcfs::fs {
@@ -54,7 +56,10 @@ class MetadataLoader {
   // These block. Success does not guarantee that anything was cached, so the caller checks again.
   Result<void> load_entry(Ino directory, const std::string& name);
   Result<void> load_inode(Ino ino);
-  Result<void> load_complete(Family f);  // all entries, and all inodes that are locked
+  // All entries, and the locked inodes unless they are many. If `small_only`, the load ends as soon
+  // as the directory turns out to be paged.
+  Result<void> load_complete(Family f, bool small_only);
+  Result<void> load_page(Family f, const std::string& from);  // the next entries that are not known
   bool is_loading(Family f) const { return loading_.contains(f); }
 
  private:
@@ -69,15 +74,18 @@ class MetadataLoader {
   void decode_inodes(FamilyState& fam, const LockModes& before, const LockModes& now,
                      const FamilyContents& contents);
   void take_directory(FamilyState& fam, FamilyContents& contents);
-  // Passes each record under the prefix to `take`. False if that part's generation changed first.
+  // Passes each record under the prefix to `take`. False if that part's generation changed first,
+  // or if there are more than `most` records.
   template <class Part>
-  Result<bool> scan(Family f, Part FamilyState::*part, const std::string& prefix,
+  Result<bool> scan(Family f, Part FamilyState::*part, const std::string& prefix, std::size_t most,
                     const RecordSink& take);
-  Result<void> load_names(Family f);
+  Result<void> load_names(Family f, bool small_only);
+  meta::PagedRange pages_from(const std::string& prefix, const std::string& name) const;
   Result<void> restore_entries(Family f);
 
   const Deps d_;
   std::set<Family> loading_;
+  std::deque<meta::PagedRange> recent_pages_;  // the latest first
   rt::Condition loaded_;
 };
 

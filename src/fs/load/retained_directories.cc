@@ -14,10 +14,12 @@ constexpr Nanos kLifetime = 60s;
 
 void RetainedDirectories::retain(FamilyState& fam) {
   if (!fam.names.loaded()) return;
-  take(fam.family);
+  drop(fam.family);
+  const bool paged = fam.names.size() > d_.limits.sorted_entries;
+  if (paged || fam.names.complete()) d_.grants.set_many_files(fam.family, paged);
   if (!is_large(fam)) return;
-  Directory::Saved saved = fam.names.save(kMaxCompared);
-  while (entries_ > kMaxEntries) take(directories_.begin()->first);
+  Directory::Saved saved = fam.names.save(kMaxCompared, discards_);
+  while (entries_ > kMaxEntries) drop(directories_.begin()->first);
   entries_ += saved.entries.size();
   directories_[fam.family] = {std::move(saved), rt::now()};
   d_.grants.set_large(fam.family, true);
@@ -25,7 +27,9 @@ void RetainedDirectories::retain(FamilyState& fam) {
 
 bool RetainedDirectories::restore(FamilyState& fam) {
   const auto found = directories_.find(fam.family);
-  if (found == directories_.end() || !fam.names.can_restore(found->second.saved)) return false;
+  if (found == directories_.end()) return false;
+  fam.names.learn_count(static_cast<std::int64_t>(found->second.saved.counted));
+  if (!fam.names.can_restore(found->second.saved)) return false;
   fam.names.restore(*take(fam.family));
   return true;
 }
@@ -34,7 +38,7 @@ bool RetainedDirectories::is_worth_comparing(Family f) const {
   const auto found = directories_.find(f);
   if (found == directories_.end()) return false;
   const Directory::Saved& known = found->second.saved;
-  return known.complete && known.read_at != Revision{} && known.entries.size() <= kMaxCompared;
+  return known.known.all() && known.read_at != Revision{} && known.entries.size() <= kMaxCompared;
 }
 
 std::optional<Directory::Saved> RetainedDirectories::take(Family f) {
@@ -45,10 +49,14 @@ std::optional<Directory::Saved> RetainedDirectories::take(Family f) {
   return std::move(node.mapped().saved);
 }
 
+void RetainedDirectories::drop(Family f) {
+  if (auto saved = take(f)) discards_.take(saved->entries);
+}
+
 void RetainedDirectories::expire() {
   for (auto next = directories_.begin(); next != directories_.end();) {
     const auto& [family, known] = *next++;
-    if (known.released_at + kLifetime <= rt::now()) take(family);
+    if (known.released_at + kLifetime <= rt::now()) drop(family);
   }
 }
 

@@ -16,6 +16,7 @@ class RetainedDirectories {
   struct Deps {
     FamilyContentsLoader& grants;
     std::size_t min_entries;
+    const CacheLimits& limits;
   };
   explicit RetainedDirectories(const Deps& deps) : d_(deps) {}
 
@@ -30,6 +31,7 @@ class RetainedDirectories {
   bool is_worth_comparing(Family f) const;
   std::optional<Directory::Saved> take(Family f);
   void expire();
+  bool free_some() { return discards_.free_some(); }  // false if nothing was left to free
 
  private:
   struct Retained {
@@ -37,7 +39,10 @@ class RetainedDirectories {
     Time released_at{};
   };
 
+  void drop(Family f);
+
   const Deps d_;
+  Discards discards_;
   std::map<Family, Retained> directories_;
   std::size_t entries_ = 0;
 };

@@ -17,12 +17,24 @@ std::vector<Family> SubdirectoryQueue::take(std::size_t limit,
       stack_.pop_back();
       continue;
     }
+    const auto visit = [&](Ino ino) {
+      if (ino.is_directory() && wanted(ino.family())) batch.push_back(ino.family());
+    };
+    if (cache_.is_paged(*dir)) {
+      const Directory::Entries& entries = dir->names.entries();
+      auto it = entries.lower_bound(place.name);
+      for (; it != entries.end() && has_room(); ++it, ++searched) visit(it->second.ino);
+      if (it == entries.end())
+        stack_.pop_back();
+      else
+        place.name = it->first;
+      continue;
+    }
     const Directory::Order& order = dir->names.in_order();
     auto it = order.upper_bound(place.cookie);
     for (; it != order.end() && has_room(); ++it, ++searched) {
       place.cookie = it->first;
-      const Ino ino = it->second->second.ino;
-      if (ino.is_directory() && wanted(ino.family())) batch.push_back(ino.family());
+      visit(it->second->second.ino);
     }
     if (it == order.end()) stack_.pop_back();
   }

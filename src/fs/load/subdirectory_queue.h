@@ -28,6 +28,7 @@ class SubdirectoryQueue {
   struct Position {
     Family directory;
     std::uint64_t cookie = 0;  // of the last entry visited
+    std::string name{};        // in a paged directory, of the next one
   };
 
   const MetadataCache& cache_;

@@ -1,8 +1,24 @@
 #include "fs/namespace/listing_ops.h"
 
 #include "fs/bodies/listing_position.h"
+#include "fs/namespace/paged_listing.h"
 
 namespace etcfs::fs {
+namespace {
+
+bool fill_dots(const InodeState& dir, ListingPosition at, const DirFiller& fill) {
+  while (at.cookie < ListingPosition::kAfterDots) {
+    const bool self = at.cookie++ == 0;
+    if (!fill({.name = self ? "." : "..",
+               .ino = self ? dir.ino : dir.rec().parent,
+               .type = FileType::kDirectory,
+               .next_offset = at.encode()}))
+      return false;
+  }
+  return true;
+}
+
+}  // namespace
 
 Result<OpenReply> ListingOps::opendir(Ino ino) {
   if (ino == kRootIno && d_.mount_point.unreachable())
@@ -15,10 +31,22 @@ Result<OpenReply> ListingOps::opendir(Ino ino) {
 }
 
 Result<void> ListingOps::readdir(Ino ino, std::uint64_t offset, bool plus, const DirFiller& fill) {
+  std::optional<PagedListing> paged;
   for (ListingBody::Listing listing{ino, offset, plus};;) {
     const Result<void> done = d_.runner.run(Access::kRead, [&](Attempt& a) -> Result<void> {
       ETCFS_TRY(FamilyState* const dir, d_.body.load(a, listing));
-      if (dir) fill_from(*dir, offset, plus, fill);
+      if (!dir) return {};
+      if (!listing.position.by_name) {
+        fill_from(*dir, offset, plus, fill);
+        return {};
+      }
+      if (!paged && !fill_dots(*dir->dir(), listing.position, fill)) return {};
+      if (!paged) paged.emplace(d_.anchors, listing.position, fill);
+      ETCFS_TRY(const bool ended, paged->run(a, *dir));
+      if (ended) {
+        d_.kernel.note_listed_to_end(*dir);
+        d_.body.note_all_names_listed(*dir);
+      }
       return {};
     });
     if (done || done.error() != Reason::kWouldBlock) return done;
@@ -29,20 +57,12 @@ Result<void> ListingOps::readdir(Ino ino, std::uint64_t offset, bool plus, const
 void ListingOps::fill_from(FamilyState& dir, std::uint64_t offset, bool plus,
                            const DirFiller& fill) {
   const Directory::Order& order = dir.names.in_order();
-  const Ino self = dir.dir()->ino;
   const ListingPosition from = offset == 0 ? ListingPosition{0, dir.dir()->rec().next_cookie}
                                            : ListingPosition::decode(offset);
   const auto after = [&](std::uint64_t cookie) {
     return ListingPosition{cookie, from.end}.encode();
   };
-  if (from.cookie < 1 &&
-      !fill({.name = ".", .ino = self, .type = FileType::kDirectory, .next_offset = after(1)}))
-    return;
-  if (from.cookie < 2 && !fill({.name = "..",
-                                .ino = dir.dir()->rec().parent,
-                                .type = FileType::kDirectory,
-                                .next_offset = after(2)}))
-    return;
+  if (!fill_dots(*dir.dir(), from, fill)) return;
   for (auto it = order.upper_bound(from.cookie); it != order.end() && it->first < from.end; ++it) {
     auto& [name, entry] = *it->second;
     DirItem item{.name = name,

@@ -7,6 +7,7 @@
 #include "fs/bodies/listing_body.h"
 #include "fs/kernel/coherence.h"
 #include "fs/lifetime/file_opener.h"
+#include "fs/load/listing_anchors.h"
 #include "fs/request/mount_point.h"
 #include "fs/request/operation_runner.h"
 
@@ -21,6 +22,7 @@ class ListingOps {
     OperationRunner& runner;
     MountPoint& mount_point;
     FileOpener& opener;
+    ListingAnchors& anchors;
   };
   explicit ListingOps(const Deps& deps) : d_(deps) {}
 

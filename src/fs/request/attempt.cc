@@ -178,11 +178,26 @@ Result<InodeRef> Attempt::inode_or_removed(Ino ino, LockMode mode) {
   return inode(ino, mode);
 }
 
-bool Attempt::complete(FamilyState& family) {
+bool Attempt::complete(FamilyState& family, bool small_only) {
   if (awaits_forwarded(family.family, family.family)) return false;
-  if (family.names.complete()) return true;
+  if (family.names.complete() || (small_only && d_.cache.is_paged(family))) return true;
   complete_ = family.family;
+  small_only_ = small_only;
   return false;
+}
+
+bool Attempt::entries_from(FamilyState& family, std::string_view name) {
+  if (awaits_forwarded(family.family, family.family)) return false;
+  if (family.names.known().contains(name)) return true;
+  complete_ = family.family;
+  page_ = name;
+  return false;
+}
+
+bool Attempt::any_entry(FamilyState& family) {
+  if (family.names.entries().empty())
+    return entries_from(family, family.names.known().gap_from(""));
+  return !awaits_forwarded(family.family, family.family);
 }
 
 std::optional<Family> Attempt::new_family(VolumeId volume) {
@@ -284,7 +299,9 @@ Result<void> Attempt::satisfy() {
   if (families_) ETCFS_CHECK(d_.family_numbers.refill(*families_));
   if (entry_) ETCFS_CHECK(d_.loader.load_entry(entry_->first, entry_->second));
   if (inode_) ETCFS_CHECK(d_.loader.load_inode(*inode_));
-  if (complete_) ETCFS_CHECK(d_.loader.load_complete(*complete_));
+  if (complete_)
+    ETCFS_CHECK(page_ ? d_.loader.load_page(*complete_, *page_)
+                      : d_.loader.load_complete(*complete_, small_only_));
   if (flush_ && !flush_->gone()) {
     Pin pin(d_.cache, flush_);
     ETCFS_CHECK(d_.io.flush(flush_));
@@ -303,7 +320,7 @@ void Attempt::served(Time begin) {
     d_.hints.note_served(f, begin);
     FamilyState* fam = d_.cache.find_family(f);
     if (!fam) continue;
-    fam->history.note_used();
+    d_.cache.note_used(*fam);
     d_.prefetcher.note_used(*fam);
   }
 }

@@ -91,7 +91,10 @@ class Attempt {
   // The locked inode, or the last state of a removed directory, with InodeState::gone set.
   Result<InodeRef> inode_or_removed(Ino ino, LockMode mode);
   Result<InodeRef> inode_to_inspect(Ino ino);
-  bool complete(FamilyState& family);                 // entries and, where held, inodes
+  // All entries are cached or, if `small_only`, the directory has turned out to be paged.
+  bool complete(FamilyState& family, bool small_only = false);
+  bool entries_from(FamilyState& family, std::string_view name);  // a range from there is cached
+  bool any_entry(FamilyState& family);  // one is cached, unless the directory is empty
   std::optional<Family> new_family(VolumeId volume);  // an unused family number
   void need(Family family, const LockModes& modes);
   void hint(Family family, const LockModes& modes);  // acquired too, if it is free
@@ -160,6 +163,8 @@ class Attempt {
   std::optional<std::pair<Ino, std::string>> entry_;
   std::optional<Ino> inode_;
   std::optional<Family> complete_;
+  std::optional<std::string> page_;  // of complete_, only the entries from this name on
+  bool small_only_ = false;
   std::optional<VolumeId> families_;
   std::function<Result<void>()> task_;
   std::function<void(meta::Step&, Ino)> receipt_;

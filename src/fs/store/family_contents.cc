@@ -10,7 +10,7 @@ using cluster::FileModes;
 using meta::FileRange;
 using meta::LockMode;
 
-enum Tag { kInodes, kEntries, kOpenReferences, kAdvisoryLocks };
+enum Tag { kInodes, kEntries, kOpenReferences, kAdvisoryLocks, kFirstInodes };
 
 constexpr std::size_t kMaxInodeReads = 8;
 
@@ -50,9 +50,12 @@ std::vector<cluster::GrantLoader::Read> FamilyContentsLoader::reads(
     const std::uint32_t first = adjacent && out.empty() ? 0 : std::max(range.first, 1u);
     std::string end = range.last == kMaxIndex ? meta::prefix_end(keys_.family_inodes(family))
                                               : keys_.inode(Ino{family, range.last + 1});
-    out.push_back({kInodes, {keys_.inode(Ino{family, first}), std::move(end), limit}});
+    const bool cut = many_files_.contains(family) && first + limit < range.last;
+    if (cut) end = keys_.inode(Ino{family, static_cast<std::uint32_t>(first + limit)});
+    out.push_back(
+        {cut ? kFirstInodes : kInodes, {keys_.inode(Ino{family, first}), std::move(end), limit}});
   }
-  if (names && !large_.contains(family)) {
+  if (names && !large_.contains(family) && !many_files_.contains(family)) {
     const std::string prefix = keys_.entries(directory);
     out.push_back({kEntries, {prefix, meta::prefix_end(prefix), limit}});
   }
@@ -75,6 +78,13 @@ void FamilyContentsLoader::set_large(Family directory, bool large) {
     large_.erase(directory);
 }
 
+void FamilyContentsLoader::set_many_files(Family family, bool many) {
+  if (many)
+    many_files_.insert(family);
+  else
+    many_files_.erase(family);
+}
+
 cluster::GrantData FamilyContents::grant_of(std::vector<meta::KeyValue> inodes) {
   cluster::GrantData data;
   data.ranges.push_back({kInodes, meta::RangeReply{}});
@@ -87,10 +97,12 @@ FamilyContents FamilyContents::from(cluster::GrantData data) {
   out.inodes_more = data.partial;
   if (auto note = meta::decode_grant_note(data.note)) out.note = std::move(*note);
   for (auto& [tag, reply] : data.ranges) {
-    const bool incomplete = !reply || reply->more;
+    const bool incomplete = !reply || reply->more || tag == kFirstInodes;
+    if (tag == kFirstInodes) tag = kInodes;
     if (incomplete && tag == kInodes) out.inodes_more = true;
     if (tag == kEntries) out.entries_more = incomplete;
     if (!reply) continue;
+    if (tag == kEntries) out.entry_count = reply->count;
     out.at = reply->revision;
     auto& records = tag == kInodes           ? out.inodes
                     : tag == kEntries        ? out.entries

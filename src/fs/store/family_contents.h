@@ -21,6 +21,7 @@ struct FamilyContents {
   bool inodes_more = false;  // further inodes may exist
   std::vector<meta::KeyValue> entries;
   bool entries_more = true;
+  std::int64_t entry_count = 0;        // if the entries were read
   std::vector<meta::KeyValue> holds;   // all open references of the family
   std::vector<meta::KeyValue> plocks;  // all advisory lock keys of the family, without values
   Revision at;                         // of the read; 0 if nothing was read
@@ -36,10 +37,12 @@ class FamilyContentsLoader final : public cluster::GrantLoader {
                           const cluster::LockModes& after, std::int64_t limit) const override;
   // etcd counts all keys of a range, whatever the limit. Large directories are therefore not read.
   void set_large(Family directory, bool large);
+  // For the same reason, only the first inodes of each range are read in a family of many files.
+  void set_many_files(Family family, bool many);
 
  private:
   const meta::Keys& keys_;
-  std::unordered_set<Family> large_;
+  std::unordered_set<Family> large_, many_files_;
 };
 
 }  // namespace etcfs::fs

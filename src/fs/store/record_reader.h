@@ -20,7 +20,7 @@ class RecordReader {
   explicit RecordReader(const Deps& deps) : d_(deps) {}
 
   // Blocks and retries while etcd is unreachable. kFenced, kShutdown, kInterrupted.
-  Result<meta::RangeReply> range(const meta::RangeOp& op) const;
+  Result<meta::RangeReply> range(const meta::RangeOp& op, Revision at = {}) const;
   // The error with which a wait for etcd must end now, if any.
   Result<void> may_wait() const;
   // Whether the family belongs to a volume that is being loaded. No node may lock it, because its
@@ -31,8 +31,8 @@ class RecordReader {
   const Deps d_;
 };
 
-inline Result<meta::RangeReply> RecordReader::range(const meta::RangeOp& op) const {
-  return meta::patient_range(d_.kv, op, Revision{}, [this] { return may_wait(); });
+inline Result<meta::RangeReply> RecordReader::range(const meta::RangeOp& op, Revision at) const {
+  return meta::patient_range(d_.kv, op, at, [this] { return may_wait(); });
 }
 
 inline Result<bool> RecordReader::is_loading(const meta::Keys& keys, Family family) const {

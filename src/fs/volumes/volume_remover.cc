@@ -17,7 +17,7 @@ constexpr Nanos kIntentPollInterval = 20ms;
 Result<FamilyState*> lock_whole(Attempt& a, Ino directory) {
   FamilyState* dir = a.names(directory.family(), LockMode::kExclusive);
   if (!dir) a.hint(directory.family(), {LockMode::kExclusive, LockMode::kExclusive});
-  if (!dir || !a.complete(*dir)) return Reason::kRetry;
+  if (!dir || !a.any_entry(*dir)) return Reason::kRetry;
   return dir;
 }
 
