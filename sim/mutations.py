@@ -624,7 +624,7 @@ REJOIN_MUTATIONS = [
      "all_proven_ = false;\n    lost_.emplace", "lost_.emplace", "ALockThatAnother"),
     ("rejoin: a removed lock file is proof", RECLAIM, "if (unchanged) file", "if (unchanged || true) file",
      "ARemovedLock"),
-    ("rejoin: a truncate follows a lost copy", REJOIN, "!lost_.empty() && only_destroys", "false && only_destroys",
+    ("rejoin: a truncate follows a lost copy", REJOIN, "!lost_.empty() && destroys_data", "false && destroys_data",
      "ATruncateAfter"),
     ("rejoin: a lost rename protects nothing", REJOIN, "if (moved) misplaced_.insert(inode.ino);", "", "AFileThatLost"),
     ("rejoin: changes are repeated without their lock file", REJOIN,

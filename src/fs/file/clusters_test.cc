@@ -83,6 +83,9 @@ TEST(Clusters, PreallocatedBlocksAreFilledWhereTheyAre) {
     image.write(kClusterBytes + 5000, 10);
     EXPECT_EQ(image.layout(), "0+16u 16+16 32+16u");
     EXPECT_EQ(image.n.world.extents(kImage).at(1).device_block, place + kCluster);
+    image.allocate(kZero, 0, 8192);
+    image.allocate(kPunch, 2 * kClusterBytes, 8192);
+    EXPECT_EQ(image.layout(), "0+16u 16+16 34+14u");
   });
 }
 
@@ -125,25 +128,56 @@ TEST(Clusters, AFullDeviceTakesExactWrites) {
   });
 }
 
-TEST(Clusters, ARejoinRepeatsNoPadding) {
+TEST(Clusters, ASuspendedNodePadsNothing) {
+  with_image([](Image& image) {
+    image.allocate(kReserve, 0, kClusterBytes);
+    image.n.world.deadline = rt::now();
+    image.write(0);
+    EXPECT_EQ(image.n.io.dirty_bytes(), kBlockBytes);
+    image.n.world.deadline = Time::max();
+  });
+}
+
+// What a rejoin would repeat if the node were fenced after `body`.
+std::string repeated_after(const std::function<void(Image&)>& body) {
   World w(2, meta::Overwrite::kInPlace);
   w.clusters.outside_volumes = kCluster;
+  std::string repeated;
   w.run([&] {
     Node n(w, 1, {});
     n.in_node([&] {
       Image image(n);
-      image.write(3 * kBlockBytes);
-      image.write(9 * kBlockBytes + 1, 1);
-      EXPECT_EQ(n.io.dirty_bytes(), kClusterBytes);
+      body(image);
       n.stream.fence_now();
       n.io.discard_unwritten(*image.file);
-      std::string repeated;
-      for (const UncommittedWrite& write : n.io.take_uncommitted())
+      for (const UncommittedWrite& write : n.io.take_uncommitted()) {
+        if (write.allocation) repeated += fmt::format("punch {} ", write.allocation->length);
         for (const LegacySegment& s : write.file.segments)
-          repeated += fmt::format("{}+{} ", s.first, s.blocks);
-      EXPECT_EQ(repeated, "3+1 9+1 ");
+          repeated += fmt::format("{}{}+{} ", write.clears ? "clear " : "", s.first, s.blocks);
+      }
     });
   });
+  return repeated;
+}
+
+TEST(Clusters, ARejoinRepeatsNoPadding) {
+  const auto write_twice = [](Image& image) {
+    image.write(3 * kBlockBytes);
+    image.write(9 * kBlockBytes + 1, 1);
+    EXPECT_EQ(image.n.io.dirty_bytes(), kClusterBytes);
+  };
+  EXPECT_EQ(repeated_after(write_twice), "3+1 9+1 ");
+}
+
+TEST(Clusters, ARejoinKnowsWhatAPunchHasDone) {
+  const auto punch = [](std::uint64_t halves, Image& image) {
+    image.write(0, kClusterBytes);
+    EXPECT_EQ(image.layout(), "0+16");
+    for (std::uint64_t half = 0; half < halves; ++half)
+      image.allocate(kPunch, half * kClusterBytes / 2, kClusterBytes / 2);
+  };
+  EXPECT_EQ(repeated_after(std::bind_front(punch, 1)), "clear 0+8 ");
+  EXPECT_EQ(repeated_after(std::bind_front(punch, 2)), "punch 65536 ");
 }
 
 }  // namespace

@@ -52,11 +52,11 @@ struct FileIo::Impl {
   Writeback writeback{{stream, d.space, d.host, extents, policy, ledger, buffer, io, checksummer,
                        committer, (kTimesAgeFactor * options.dirty_age)}};
   WritebackScheduler scheduler{{stream, d.host, buffer, writeback, work, options.dirty_age}};
-  ClusterPadder padder{{policy, ledger, buffer, reader}};
+  ClusterPadder padder{{d.host, policy, ledger, buffer, reader}};
   FileWriter writer{
       {d.space, d.host, extents, policy, ledger, buffer, reader, writeback, scheduler, padder}};
   ClusterFallocator clusters{{policy, padder, reader, writer, scheduler}};
-  Fallocator fallocator{{stream, extents, ledger, buffer, writeback, writer, clusters}};
+  Fallocator fallocator{{stream, extents, ledger, buffer, writeback, writer, clusters, uncommitted}};
   Relocator relocator{{d.space, extents, fragmented, ledger, buffer, io, reader, writeback}};
   SumAdder sum_adder{{stream, d.host, extents, policy, io, checksummer, writeback}};
 };
@@ -137,9 +137,7 @@ Result<void> FileIo::truncate(const InodeRef& inode, std::uint64_t new_size) {
   return impl_->writer.truncate(inode, new_size);
 }
 Result<void> FileIo::allocate(const InodeRef& inode, const Allocation& asked) {
-  ETCFS_CHECK(impl_->fallocator.allocate(inode, asked));
-  impl_->uncommitted.add(*inode, asked);
-  return {};
+  return impl_->fallocator.allocate(inode, asked);
 }
 Result<void> FileIo::restore(const InodeRef& inode, const LegacyFile& file) {
   if (file.cut <= inode->size()) ETCFS_CHECK(truncate(inode, file.cut));

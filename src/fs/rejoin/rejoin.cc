@@ -52,9 +52,9 @@ void erase_invisible(std::vector<TreeChange>& changes, const InodeVersions& vers
   changes = std::move(visible);
 }
 
-bool only_destroys(const UncommittedWrite& write) {
+bool destroys_data(const UncommittedWrite& write) {
   if (write.allocation) return write.allocation->what != Allocation::What::kReserve;
-  return write.file.cut != UINT64_MAX && write.file.segments.empty();
+  return write.clears || (write.file.cut != UINT64_MAX && write.file.segments.empty());
 }
 
 // The name that the change takes from the inode by moving, replacing or removing it. Null if none.
@@ -214,7 +214,7 @@ Result<void> Rejoin::replay_write(const UncommittedWrite& write) {
   if (write.kind != UncommittedWrite::Kind::kRepeatable) return Reason::kIo;
   if (skipped_.contains(write.file.ino)) return Reason::kExists;
   // The program may have copied or moved that data with the change that is lost.
-  if (!lost_.empty() && only_destroys(write)) return Reason::kIo;
+  if (!lost_.empty() && destroys_data(write)) return Reason::kIo;
   ETCFS_TRY(const InodeRef file, d_.steps.runner.regular_for_change(write.file.ino));
   ETCFS_CHECK(d_.steps.runner.access().may_change(file->rec().volume));
   const VolumeAccess::Change change(d_.steps.runner.access(), file->rec().volume);
@@ -223,9 +223,7 @@ Result<void> Rejoin::replay_write(const UncommittedWrite& write) {
   ETCFS_TRY(const bool unchanged, versions_.data_unchanged(*file));
   if (!unchanged) return Reason::kExists;
   if (!write.allocation) return d_.io.restore(file, write.file);
-  Allocation allocation = *write.allocation;
-  allocation.keep_size = true;  // the file's next write has the size
-  return d_.io.allocate(file, allocation);
+  return d_.io.allocate(file, *write.allocation);  // the file's next write has the size
 }
 
 void Rejoin::discard_rest() {

@@ -48,6 +48,7 @@ struct Segment {
   bool reserved = false;     // holds one reserved block of Space for each of its blocks
   bool relocated = false;    // to a new place, wherever it has been
   bool moves = false;        // in a write set: some piece is not over published bytes
+  bool clears = false;       // it has zeros that stand for a punched or zeroed range
   std::bitset<kSegmentBlocks> padding;  // blocks that no program has written (see ClusterPadder)
   block::Buffer buffer;
   std::vector<Piece> pieces;        // in a write set: all that is written, cut or not

@@ -81,6 +81,7 @@ void UncommittedWrites::push(StepNo step, const InodeState& inode, SegmentMap& s
   write.file.mode = inode.rec().mode;
   for (auto& [first, segment] : segments) {
     if (!add_written_runs(segment, write.file.segments)) continue;
+    write.clears = write.clears || segment.clears;
     bytes_ += segment.buffer.size();
     write.buffers.push_back(std::move(segment.buffer));
   }

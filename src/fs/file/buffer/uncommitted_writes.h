@@ -28,6 +28,7 @@ struct UncommittedWrite {
   std::vector<block::Buffer> buffers;    // `file.segments` point into them
   Time since{};                          // when the oldest part of it was acknowledged
   bool unnamed = false;                  // the file had no link
+  bool clears = false;                   // see Segment
   Kind kind = Kind::kRepeatable;
 };
 

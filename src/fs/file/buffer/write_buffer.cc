@@ -59,6 +59,7 @@ Segment& copy_segment(SegmentMap& dirty, const Segment& from, std::uint64_t firs
   const std::size_t bytes = (end - first) << kBlockShift;
   Segment& copy = new_segment(dirty, first, block::Buffer::allocate(bytes), reserved);
   copy.blocks = static_cast<std::uint32_t>(end - first);
+  copy.clears = from.clears;
   copy.padding = from.padding >> (first - from.first);
   std::memcpy(copy.buffer.data(), from.at(first), bytes);
   return copy;
@@ -200,6 +201,14 @@ void WriteBuffer::add_relocated(const InodeRef& inode, std::uint64_t first, bloc
   list(inode);
   journal_newest(*inode, segment);
   journal(*inode);
+}
+
+void WriteBuffer::mark_cleared(InodeState& inode, std::uint64_t first, std::uint64_t end) {
+  while (first < end) {
+    Segment& segment = *find_segment(inode.data->buffered.dirty_, first);
+    segment.clears = true;
+    first = segment.end();
+  }
 }
 
 void WriteBuffer::attach(InodeState& inode, std::uint64_t first, SpaceReservation& reservation) {

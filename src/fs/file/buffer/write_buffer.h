@@ -67,6 +67,7 @@ class WriteBuffer {
   // Adds unchanged data, which writeback moves to new blocks. Uses all of the reservation.
   void add_relocated(const InodeRef& inode, std::uint64_t first, block::Buffer buffer,
                      SpaceReservation& reservation);
+  static void mark_cleared(InodeState& inode, std::uint64_t first, std::uint64_t end);  // all dirty
   // Gives the dirty segment that starts at `first` its reservation, if it still lacks one and the
   // reservation covers it.
   static void attach(InodeState& inode, std::uint64_t first, SpaceReservation& reservation);

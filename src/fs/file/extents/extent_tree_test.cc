@@ -191,6 +191,7 @@ TEST(FragmentedRanges, ABusyFileNeedsMoreFragments) {
     for (std::uint64_t range = 0; range < 4; ++range) write(range);
     EXPECT_EQ(due(), "2");
     noted.postpone({kAgedFile, 2 * kRange});
+    write(2);
     EXPECT_EQ(due(), "");
     rt::sleep_for(31s);
     write(3);

@@ -11,7 +11,9 @@ void FragmentedRanges::put(Range range, Entry entry) {
   const auto file = files_.find(range.file);
   const bool is_new = file == files_.end() || !file->second.ranges.contains(range.first);
   if (is_new && std::max(ranges_, files_.size()) >= kMaxRanges) return;
-  files_[range.file].ranges[range.first] = entry;
+  Entry& known = files_[range.file].ranges[range.first];
+  // Busy ranges under a snapshot would otherwise always come first.
+  if (is_new || known.fragments != kPostponed) known = entry;
   ranges_ += is_new ? 1 : 0;
 }
 

@@ -33,7 +33,7 @@ class FragmentedRanges {
   // Forgets the ranges of [first, end): if the free space is fragmented, another move would not
   // help. Notes the next range, so that the work spreads to what was fragmented long ago.
   void note_moved(Ino file, ExtentView extents, std::uint64_t first, std::uint64_t end);
-  // A taken range cannot move yet. It is due again once it is quiet, after all others.
+  // A taken range cannot move yet. It is due again after the quiet time, behind all others.
   void postpone(Range range);
   void forget(Ino file);
   std::vector<Range> take(const Due& due, std::size_t most);  // the most fragmented first

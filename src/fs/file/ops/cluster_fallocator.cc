@@ -45,15 +45,17 @@ Result<void> ClusterFallocator::clear_part(const InodeRef& inode, Allocation::Wh
                                            Bytes cluster, const Exact& exact) {
   const std::uint64_t first = cluster.from >> kBlockShift, end = blocks_of(cluster.to);
   const MapRun run = placed_at(*inode, first, end);
-  if (run.kind == MapRun::Kind::kUnwritten && first + run.blocks == end) return {};
   if (what == Allocation::What::kPunch) {
-    // A punch must not take space, as zeros in a hole or over shared blocks would.
+    // A punch must not take space, as zeros in a hole or over shared blocks would. It also leaves
+    // the preallocation beside it.
     if (!d_.padder.keeps_extents(*inode, first, end)) return exact(part.from, part.to);
     // Otherwise discards that are smaller than a cluster would never free anything.
     if (!has_data_outside(*inode, part, cluster)) {
       if (const Result<void> freed = exact(cluster.from, cluster.to); !lacks_room(freed))
         return freed;
     }
+  } else if (run.kind == MapRun::Kind::kUnwritten && first + run.blocks == end) {
+    return {};
   }
   const Result<void> written = d_.writer.write_zeros(inode, part.from, part.to);
   return lacks_room(written) ? exact(part.from, part.to) : written;

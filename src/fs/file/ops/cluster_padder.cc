@@ -62,6 +62,8 @@ ClusterPadder::Padding ClusterPadder::prepare(const InodeState& inode, std::uint
   Padding padding;
   const std::uint64_t blocks = d_.policy.cluster_blocks(inode, size);
   if (blocks == 1 || keeps_extents(inode, first, end)) return padding;
+  // Nothing throttles the mapped pages of a suspended node.
+  if (d_.host.lease_expired()) return padding;
   for (std::uint64_t start = first - first % blocks; start < end; start += blocks) {
     const std::uint64_t stop = std::min(start + blocks, blocks_of(size));
     const std::uint64_t from = std::max(start, first), to = std::min(stop, end);

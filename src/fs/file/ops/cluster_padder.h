@@ -19,6 +19,7 @@ namespace etcfs::fs {
 class ClusterPadder {
  public:
   struct Deps {
+    const FileHost& host;
     const OverwritePolicy& policy;
     ReservationLedger& ledger;
     WriteBuffer& buffer;

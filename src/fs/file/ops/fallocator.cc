@@ -89,6 +89,7 @@ Result<void> Fallocator::change_slice(const InodeRef& inode, Mode mode, std::uin
     if (whole.first <= whole.end)
       ETCFS_CHECK(d_.writer.zero_within_block(inode, whole.end << kBlockShift, to));
   }
+  d_.uncommitted.add(*inode, {mode, from, to - from, /*keep_size=*/true});
   return {};
 }
 

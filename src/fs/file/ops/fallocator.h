@@ -13,6 +13,7 @@
 #include <cstdint>
 #include <mutex>
 
+#include "fs/file/buffer/uncommitted_writes.h"
 #include "fs/file/file_io.h"
 #include "fs/file/ops/cluster_fallocator.h"
 
@@ -28,6 +29,7 @@ class Fallocator {
     Writeback& writeback;
     FileWriter& writer;
     ClusterFallocator& clusters;
+    UncommittedWrites& uncommitted;
   };
   explicit Fallocator(const Deps& deps) : d_(deps) {}
 

@@ -179,6 +179,7 @@ Result<void> FileWriter::write_zeros(const InodeRef& inode, std::uint64_t from, 
   Plan plan(d_.ledger, *inode, from, to);
   ETCFS_CHECK(prepare(inode, plan));
   copy_bytes(*inode, plan, std::vector<std::byte>(to - from));
+  WriteBuffer::mark_cleared(*inode, plan.first, plan.end);
   d_.padder.add(*inode, plan.padding);
   d_.buffer.touch(inode);
   return {};
