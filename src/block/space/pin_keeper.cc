@@ -60,7 +60,8 @@ Result<void> PinKeeper::load_inherited() {
     std::set<ArenaNo> batch;
     for (const ArenaNo n : take_batch(retaining, session_.batch_size(kRangesPerArena)))
       if (ownership_.inherited().contains(n)) batch.insert(n);
-    ETCFS_CHECK(ownership_.claim_each(std::move(batch)));
+    for (EtcdBackoff backoff; !ownership_.claim_each(batch); backoff.wait())
+      ETCFS_CHECK(session_.usable());  // the caller follows no more jobs after an error
   }
   return {};
 }
