@@ -1,7 +1,7 @@
 # The unit tests of src/ that compile together (see unity.cmake).
 etcfs_test_group(src/base log memory_file metrics result)
 etcfs_test_group(src/rt awake blocking busy_poll poll_fallback rt)
-etcfs_test_group(src/meta commit_batch commit_stream paged_range recovering_watch step_log schema/keys schema/records)
+etcfs_test_group(src/meta commit_batch budget/budget commit_stream paged_range recovering_watch step_log schema/keys schema/records)
 etcfs_test_group(src/block space space_share space/pins)
 etcfs_test_group(src/block buffer extent_reader growth reservations/reservations uring_device)
 etcfs_test_group(src/volume manifest records)

@@ -25,6 +25,14 @@ ROOT = pathlib.Path(__file__).resolve().parent.parent
 
 # name, file, what stands there once, what is put in its place
 MUTATIONS = [
+    ("budget: sent bytes are forgotten", "src/meta/budget/paced_kv.cc",
+     "charge(budget_, bytes);", "charge(budget_, 0);"),
+    ("budget: free pages always count as room", "src/meta/budget/database_size.cc",
+     "  note_stranded(before);\n", ""),
+    ("budget: a split adds no extent", "src/fs/file/ops/extent_admission.cc",
+     "return added <= 0 ||", "return added <= 2 ||"),
+    ("budget: all room is spent before etcd compacts", "src/meta/budget/budget.cc",
+     "|| left <= 0s)", "|| left <= kExternalCycle)"),
     ("a stamp in flight is retired", "src/block/stamps/stamper.cc",
      "valid.writer.empty() && valid.stamp.generation <", "valid.stamp.generation <"),
     ("a stamp is not made durable", "src/block/identity.cc", ".durable = true", ".durable = false"),
@@ -242,6 +250,10 @@ DIRECTED = {
     "names recalled without a count": "scenario_test Handoff.LargeDirectoryIsCurrent*",
     "a history of another chain is applied": "scenario_test Handoff.LargeDirectoryIsCurrent*",
     "a history with a gap is applied": "scenario_test Handoff.LargeDirectoryIsCurrent*",
+    "budget: sent bytes are forgotten": "scenario_test EtcdBudget.HistoryDelays*",
+    "budget: free pages always count as room": "scenario_test EtcdBudget.LargeValues*",
+    "budget: a split adds no extent": "scenario_test EtcdBudget.EachKind*",
+    "budget: all room is spent before etcd compacts": "scenario_test EtcdBudget.WithFiveMinutes*",
     "a history lacks deletions": "scenario_test Handoff.LargeDirectoryIsCurrent*",
     "GETATTR ignores stale names": "scenario_test Handoff.NoWalkOrRenameReachesAStaleName",
     "RENAME ignores stale names": "scenario_test Handoff.NoWalkOrRenameReachesAStaleName",
@@ -507,7 +519,7 @@ VOLUME_MUTATIONS = [
     ("removal: no recall", "src/fs/volumes/volume_remover.cc",
      "recalled = d_.escrow.recall(id);", "recalled;", "ANodeThatLags"),
     ("removal: the deletion is not paced", "src/fs/volumes/volume_remover.cc",
-     "ETCFS_CHECK(d_.limits.pace_background_deletion(", "((void)(", "DeletingAVolumeThat"),
+     "run(Access::kDelete,", "run(Access::kRead,", "DeletingAVolumeThat"),
     ("volumes: a listing fails after a compaction", "src/fs/volumes/volume_service.cc",
      "result || result.error() != Reason::kCompacted", "true", "EtcdCompacts"),
 ]
@@ -688,8 +700,6 @@ add_directed(LOCK_MASTER_MUTATIONS, "scenario_test LockMaster")
 
 # What a volume's users store in etcd. The fifth field is as above.
 TENANT_MUTATIONS = [
-    ("tenant: a rewritten inode counts as a tombstone", "src/fs/volumes/volume_remover.cc",
-     "if (stored.nlink == 0) return 0;", "return 0;", "DeletingTheLinks"),
     ("tenant: a mapped store needs metadata", "src/fs/file/ops/file_writer.cc", "plan.mapped && ", "false && ",
      "OnlyWrites"),
     ("tenant: mapped stores have no bound", "src/fs/file/ops/file_writer.cc",

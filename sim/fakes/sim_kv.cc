@@ -180,14 +180,24 @@ Result<void> SimKv::lease_revoke(std::int64_t lease, Time deadline) {
 }
 
 Result<void> SimKv::compact(Revision revision, Time deadline) {
-  if (!link_->options.may_compact) return Reason::kAccess;
+  if (!link_->options.may_compact || server_.restricted_) return Reason::kAccess;
   return retry<void>([revision](SimKvServer& s) { return s.compact(revision); }, deadline);
 }
 
 Result<meta::Kv::Status> SimKv::status(Time deadline) {
-  if (!link_->options.may_see_status) return Reason::kAccess;
+  if (!link_->options.may_see_status || server_.restricted_) return Reason::kAccess;
   auto status = retry<Status>([](SimKvServer& s) { return Result<Status>(s.status()); }, deadline);
   if (status) status->quota_bytes = link_->options.reported_quota;
+  return status;
+}
+
+Result<meta::Kv::Status> SimKv::status_from_metrics(Time deadline) {
+  if (server_.quota_bytes_ == 0) return Reason::kNotSupported;
+  ETCFS_TRY(Status status,
+            retry<Status>([](SimKvServer& s) { return Result<Status>(s.status()); }, deadline));
+  status.revision = {};
+  status.alarms.clear();
+  status.quota_bytes = static_cast<std::int64_t>(server_.quota_bytes_);
   return status;
 }
 

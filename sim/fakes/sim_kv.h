@@ -32,6 +32,7 @@ struct SimKvLimits {
   std::size_t request_bytes = 1'536 * 1024;
 };
 
+class SimBackend;
 struct SimWatchState;
 struct SimKvLink;
 
@@ -60,6 +61,14 @@ class SimKvServer {
 
   // Called in the moment in which it is committed; must not block.
   void set_observer(std::function<void(const meta::WatchEvent&)> fn) { observer_ = std::move(fn); }
+
+  // Before the first write: gives the database the sizes of SimBackend, and a quota.
+  void set_quota(std::uint64_t bytes, std::function<void()> on_alarm);
+  void defragment();
+  // Compacts, defragments, and adds foreign keys until they fill this part of the quota.
+  void pad_to(double fill);
+  // As in docs/install.md: no client may call Status or Compact, and etcd compacts periodically.
+  void restrict_clients(Nanos retention);
 
   // Faults of the whole cluster.
   void set_available(bool available);  // false: no quorum; nothing is served, watches stall
@@ -112,6 +121,7 @@ class SimKvServer {
   void drop_lease(std::map<std::int64_t, Lease>::iterator it);
   void expire_leases();  // fiber
   void trim_history();
+  void check_quota(const meta::Txn& txn);
   void wake_watches();
   void add_watch(const std::shared_ptr<SimWatchState>& watch);
 
@@ -128,6 +138,10 @@ class SimKvServer {
   std::map<std::int64_t, Lease> leases_;
   std::vector<std::weak_ptr<SimWatchState>> watches_;
   std::function<void(const meta::WatchEvent&)> observer_;
+  std::unique_ptr<SimBackend> backend_;  // with a quota
+  std::uint64_t quota_bytes_ = 0;
+  std::function<void()> on_alarm_;
+  bool restricted_ = false;
   // faults
   bool available_ = true, nospace_ = false;
   unsigned puts_until_quota_ = 0;
@@ -171,6 +185,7 @@ class SimKv final : public meta::Kv {
                                              std::function<void()> on_lost, Time deadline) override;
   Result<void> compact(Revision revision, Time deadline) override;
   Result<Status> status(Time deadline) override;
+  Result<Status> status_from_metrics(Time deadline) override;  // if the server has a quota
 
   // Faults of this node's connection. While cut off nothing passes in either direction; requests
   // time out, watches fall silent and go on where they were afterwards.

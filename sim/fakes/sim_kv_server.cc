@@ -1,6 +1,7 @@
 #include <set>
 #include <variant>
 
+#include "sim/fakes/sim_backend.h"
 #include "sim/fakes/sim_kv.h"
 #include "sim/fakes/sim_kv_internal.h"
 
@@ -225,6 +226,9 @@ std::int64_t SimKvServer::erase(const std::string& key, const std::string& end) 
 void SimKvServer::commit() {
   if (open_.empty()) return;
   revision_++;
+  if (backend_)
+    for (const auto& [type, kv] : open_)
+      backend_->append(kv.key, kv.value.size(), revision_, type == WatchEvent::Type::kDelete);
   history_.push_back(std::exchange(open_, {}));
   if (observer_)
     for (const meta::WatchEvent& event : history_.back()) observer_(event);
@@ -329,6 +333,7 @@ TxnOutcome SimKvServer::read_as_of(const Txn& txn) const {
 }
 
 TxnOutcome SimKvServer::txn(const Txn& txn) {
+  if (backend_) check_quota(txn);
   if (auto reason = refuse(txn)) return refused(*reason);
   if (txn.as_of.v != 0) return read_as_of(txn);
   Path path = choose(txn);
@@ -419,6 +424,7 @@ Result<void> SimKvServer::compact(Revision revision) {
   if (revision.v > revision_) return Reason::kInvalid;
   if (revision.v <= compacted_) return {};
   compacted_ = revision.v;
+  if (backend_) backend_->compact(compacted_);
   for (auto it = keys_.begin(); it != keys_.end();) {
     Versions& versions = it->second;
     auto keep = std::upper_bound(versions.begin(), versions.end(), compacted_,
@@ -467,10 +473,13 @@ void SimKvServer::wake_watches() {
 meta::Kv::Status SimKvServer::status() const {
   meta::Kv::Status status;
   status.version = "3.4.23";
-  for (const auto& [key, versions] : keys_)
-    for (const Version& v : versions)
-      status.db_bytes += static_cast<std::int64_t>(key.size() + v.value.size() + 64);
-  status.db_used_bytes = status.db_bytes;
+  if (!backend_)
+    for (const auto& [key, versions] : keys_)
+      for (const Version& v : versions)
+        status.db_used_bytes += static_cast<std::int64_t>(key.size() + v.value.size() + 64);
+  if (backend_) status.db_used_bytes = static_cast<std::int64_t>(backend_->used_bytes());
+  status.db_bytes =
+      backend_ ? static_cast<std::int64_t>(backend_->file_bytes()) : status.db_used_bytes;
   status.revision = Revision{revision_};
   if (nospace_) status.alarms.push_back("NOSPACE");
   return status;

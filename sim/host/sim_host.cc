@@ -6,6 +6,7 @@
 #include <algorithm>
 
 #include "daemon/handover.h"
+#include "meta/forwarding_kv.h"
 #include "meta/schema/features.h"
 #include "sim/host/mkfs.h"
 
@@ -13,9 +14,9 @@ namespace etcfs::sim {
 namespace {
 
 // Passes a node's requests to etcd, and calls the host's hooks around them.
-class TappedKv final : public meta::Kv {
+class TappedKv final : public meta::ForwardingKv {
  public:
-  TappedKv(SimHost& host, SimKv& kv) : host_(host), kv_(kv) {}
+  TappedKv(SimHost& host, SimKv& kv) : ForwardingKv(kv), host_(host), kv_(kv) {}
 
   Result<meta::RangeReply> range(const meta::RangeOp& op, Revision at, Time deadline) override {
     auto reply = kv_.range(op, at, deadline);
@@ -32,26 +33,6 @@ class TappedKv final : public meta::Kv {
         hook(std::get<meta::RangeOp>(op));
     return outcome;
   }
-  Result<std::int64_t> lease_grant(std::chrono::seconds ttl, Time deadline) override {
-    return kv_.lease_grant(ttl, deadline);
-  }
-  Result<void> lease_keepalive(std::int64_t lease, Time deadline) override {
-    return kv_.lease_keepalive(lease, deadline);
-  }
-  Result<void> lease_revoke(std::int64_t lease, Time deadline) override {
-    return kv_.lease_revoke(lease, deadline);
-  }
-  Result<std::unique_ptr<meta::Watch>> watch(std::string key, std::string end, Revision from,
-                                             std::function<void(const meta::WatchBatch&)> on_batch,
-                                             std::function<void()> on_lost,
-                                             Time deadline) override {
-    return kv_.watch(std::move(key), std::move(end), from, std::move(on_batch), std::move(on_lost),
-                     deadline);
-  }
-  Result<void> compact(Revision revision, Time deadline) override {
-    return kv_.compact(revision, deadline);
-  }
-  Result<Status> status(Time deadline) override { return kv_.status(deadline); }
 
  private:
   bool is_write(const meta::Txn& txn) const {

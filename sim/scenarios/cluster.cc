@@ -36,6 +36,8 @@ Cluster::Cluster(rt::Runtime& runtime, ClusterOptions options)
       etcd_(std::make_unique<SimKvServer>(runtime)),
       disk_(std::make_unique<SimDisk>(runtime, options_.device_bytes)),
       network_(std::make_unique<SimNetwork>()) {
+  if (options_.etcd_quota > 0)
+    etcd_->set_quota(options_.etcd_quota, [this] { fail("etcd has raised the alarm NOSPACE"); });
   if (options_.verbose)
     etcd_->set_observer([this](const meta::WatchEvent& event) { log_lock_change(*keys_, event); });
 }

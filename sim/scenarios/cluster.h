@@ -32,6 +32,7 @@ struct ClusterOptions {
   Nanos operation_limit = std::chrono::seconds(20);
   bool verbose = false;
   std::function<void(daemon::NodeConfig&)> configure;  // applied to every node
+  std::uint64_t etcd_quota = 0;  // if set, the alarm NOSPACE fails the scenario
 };
 
 struct ScenarioReport {

@@ -24,7 +24,7 @@ struct Served {
     directory = server->stat("d").ino;
     server->chdir("d");
     sender->chdir("d");
-    for (int turns = 0; !is_forwarded(); ++turns, std::swap(server, sender)) {
+    for (int turns = 0; !is_forwarded() || turns == 0; ++turns, std::swap(server, sender)) {
       if (turns == 20) cluster.fail("no node serves the directory");
       EXPECT_EQ(sender->create("probe", O_WRONLY), 0);
       rt::sleep_for(30ms);

@@ -368,13 +368,18 @@ int Mount::syncfs() {
   return call("syncfs", [&] { return fs().syncfs(); });
 }
 
-meta::ControlReply Mount::control(const meta::ControlRequest& request) {
+meta::ControlReply Mount::try_control(const meta::ControlRequest& request) {
   meta::ControlReply reply;
   must("control request", [&]() -> Status {
     ETCFS_TRY(const fs::OpenReply session, fs().opendir(kRootIno));
     reply = fs().control(session.handle, request);
     return fs().releasedir(kRootIno, session.handle);
   });
+  return reply;
+}
+
+meta::ControlReply Mount::control(const meta::ControlRequest& request) {
+  meta::ControlReply reply = try_control(request);
   cluster_.require(reply.error, reply.message);
   return reply;
 }

@@ -96,6 +96,7 @@ class Mount {
   int try_get(const std::string& path, std::string& data);
 
   meta::ControlReply control(const meta::ControlRequest& request);
+  meta::ControlReply try_control(const meta::ControlRequest& request);
   VolumeId create_volume(const std::string& name, std::uint64_t max_metadata = 0);  // in the root
 
   // With ClusterOptions::rejoin.

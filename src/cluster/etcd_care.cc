@@ -8,7 +8,8 @@
 
 #include "base/log.h"
 #include "base/metrics.h"
-#include "cluster/deletion_budget.h"
+#include "cluster/outage.h"
+#include "meta/budget/budget.h"
 #include "meta/schema/volume_keys.h"
 #include "rt/rt.h"
 
@@ -16,16 +17,17 @@ namespace etcfs::cluster {
 namespace {
 
 using log::field;
-constexpr Nanos kDeadline = 2s, kHastyPoll = 200ms, kLeastPoll = 20ms;
+constexpr Nanos kDeadline = 2s, kHastyPoll = 100ms;
+// /metrics costs etcd far more than Status, so it is read so many times less often.
+constexpr int kMetricsSlowdown = 4;
+constexpr Nanos kMetricsPatience = 60s, kQuotaInterval = 60s;
+constexpr Nanos kOverdue = 15s;  // then any node compacts
+constexpr std::size_t kToolWriters = 2;
 constexpr Nanos kSampleEvery = 1s;
 constexpr Nanos kRelief = 20s;  // after it was full: who has deleted much is likely to go on
-constexpr Nanos kSettle =
-    3s;  // so long the database must not have become smaller, to be called full
 // History that stays when there is much of it: readers at an older revision need it for seconds.
 constexpr Nanos kShortHistory = 30s, kShortestHistory = 3s;
-// A compaction goes through the whole database: by and by, etcd makes some 30 MiB a second.
-constexpr std::uint64_t kCompactedPerSecond = 32 * kMiB;
-constexpr Nanos kLeastSpacing = 5s;
+constexpr Nanos kLeastSpacing = 4s;  // unless the database is nearly full
 constexpr std::uint64_t kBallastPiece = 512 * kKiB;
 
 struct Sample {
@@ -58,102 +60,126 @@ Result<bool> may_compact(meta::Kv& kv, Time deadline) {
   return reply.error();
 }
 
-struct EtcdCare::Impl {
-  Impl(meta::Kv& kv_in, const meta::Keys& keys_in, const meta::Guard& guard_in,
-       Membership& membership_in, EtcdCareOptions options_in)
-      : kv(kv_in), keys(keys_in), guard(guard_in), membership(membership_in), options(options_in) {
-    set_quota(options.quota_bytes);
-  }
+Result<meta::Kv::Status> database_status(meta::Kv& kv, Time deadline) {
+  auto status = kv.status(deadline);
+  if (status || status.error() != Reason::kAccess) return status;
+  auto from_metrics = kv.status_from_metrics(deadline);
+  return from_metrics ? from_metrics : status;
+}
 
-  void set_quota(std::uint64_t bytes) {
-    options.quota_bytes = bytes;
-    // Often enough to see the last fifth of a small quota fill at 200 MB a second.
-    poll = std::clamp<Nanos>(Nanos(bytes), kLeastPoll, options.poll);
-    ceiling = bytes / 10 * 8;
-    ends_below = bytes / 100 * 72;
-  }
+std::uint64_t effective_quota(meta::Kv& kv, const meta::Kv::Status& status,
+                              const EtcdCareOptions& options, Time deadline) {
+  if (!options.use_reported_quota) return options.quota_bytes;
+  std::int64_t reported = status.quota_bytes;
+  if (reported == 0) reported = kv.status_from_metrics(deadline).value_or({}).quota_bytes;
+  return reported > 0 ? std::max(kMiB, static_cast<std::uint64_t>(reported)) : options.quota_bytes;
+}
+
+struct EtcdCare::Impl {
+  Impl(meta::Kv& kv_in, meta::Budget& budget_in, const meta::Keys& keys_in,
+       const meta::Guard* guard_in, const Membership* membership_in, EtcdCareOptions options_in)
+      : kv(kv_in),
+        budget(budget_in),
+        size(budget.size()),
+        keys(keys_in),
+        guard(guard_in),
+        membership(membership_in),
+        options(options_in) {}
 
   void run();  // the fiber; those with a status block
+  void poll();
   Result<meta::Kv::Status> look();
   void note_version(const meta::Kv::Status& s);  // do not block
   void note_alarm(const meta::Kv::Status& s);
   void note_corruption(const meta::Kv::Status& s);
-  void note_size(const meta::Kv::Status& s);
+  void note_size(const meta::Kv::Status& s, Time asked);
+  void note_sizeless();
   void note_cannot_compact();
-  void set_room(int room_in);
+  void log_room();
   bool my_turn() const;
+  bool can_compact() const { return !options.external_compaction && !cannot_compact; }
+  bool requested() const { return requested_in == size.cycles() && can_compact(); }
   void compact(const meta::Kv::Status& s);
   void lay_ballast();
-  void pace_deletions(const meta::Kv::Status& s);
+  void look_for_compaction();
 
   // set once
   meta::Kv& kv;
+  meta::Budget& budget;
+  meta::DatabaseSize& size;
   const meta::Keys& keys;
-  const meta::Guard& guard;
-  Membership& membership;
+  const meta::Guard* const guard;
+  const Membership* const membership;
 
-  // follow the quota
-  EtcdCareOptions options;
-  Nanos poll{};
-  std::uint64_t ceiling = 0, ends_below = 0;
-
-  enum Room { kRoom, kUnsure, kFull };
-  int room = kRoom;
+  EtcdCareOptions options;            // with the reported quota
   std::uint64_t used = 0;             // bytes in use, as of the last look
-  std::uint64_t lowest = UINT64_MAX;  // since the last compaction, or while unsure
-  Time unsure_since{}, relief_until{};
+  std::uint64_t lowest = UINT64_MAX;  // since the last compaction
+  Time relief_until{}, last_with_room{}, next_quota_look{};
+  std::optional<Time> sizeless_since;
   bool version_known = false, alarmed = false, corrupt = false;
-  bool sizeless = false, cannot_compact = false;  // for want of rights
-  std::deque<Sample> samples;                     // ascending, of revisions that were new
-  Time compacted_at{};                            // when we last did it
+  bool logged_full = false, logged_reserve = false;
+  bool rights_known = options.external_compaction;
+  bool uses_metrics = false, sizeless = false, cannot_compact = false;  // for want of rights
+  std::deque<Sample> samples;  // ascending, of revisions that were new
+  Time compacted_at{};         // when we last did it
   Revision compacted;
-  std::optional<std::uint32_t> ballast;  // pieces that stand
-  DeletionBudget deletions;
-  bool reachable = false;  // at the last look
-  rt::Condition changed;
+  std::optional<std::uint64_t> requested_in;  // a cycle of `size`
+  std::optional<std::uint32_t> ballast;       // pieces that stand
+  bool reachable = true;                      // at the last look
   std::optional<rt::Group> group;
 };
 
 void EtcdCare::Impl::run() {
-  compacted_at = rt::now();
-  bool rights_known = options.external_compaction;
+  compacted_at = last_with_room = rt::now();
   while (true) {
-    const auto status = look();
-    reachable = status.has_value();
-    if (status) {
-      if (options.use_reported_quota && status->quota_bytes > 0)
-        set_quota(std::max(kMiB, static_cast<std::uint64_t>(status->quota_bytes)));
-      note_version(*status);
-      note_alarm(*status);
-      note_corruption(*status);
-      note_size(*status);
-      pace_deletions(*status);
-      if (!rights_known) {
-        const Result<bool> allowed = may_compact(kv, rt::now() + kDeadline);
-        rights_known = allowed.has_value();
-        if (allowed && !*allowed) note_cannot_compact();
-      }
-      if (!options.external_compaction) compact(*status);
-      if (used >= options.quota_bytes / 4 && room == kRoom && !alarmed && my_turn()) lay_ballast();
-    }
-    rt::sleep_for(room == kUnsure ? std::min(poll, kHastyPoll) : poll);
+    poll();
+    const Time polled = rt::now();
+    const int slowdown = uses_metrics ? kMetricsSlowdown : 1;
+    rt::sleep_for(std::min(options.poll, kHastyPoll * slowdown));
+    budget.wait_for_demand(polled + options.poll * (used < options.quota_bytes / 2 ? slowdown : 1));
   }
+}
+
+void EtcdCare::Impl::poll() {
+  const Time asked = rt::now();
+  const auto status = look();
+  reachable = status.has_value();
+  if (!status) return;
+  note_version(*status);
+  note_alarm(*status);
+  note_corruption(*status);
+  if (status->quota_bytes != 0 || asked >= next_quota_look) {
+    next_quota_look = asked + kQuotaInterval;
+    options.quota_bytes = effective_quota(kv, *status, options, rt::now() + kDeadline / 2);
+  }
+  if (status->db_bytes > 0)
+    note_size(*status, asked);
+  else
+    note_sizeless();
+  look_for_compaction();
+  if (!rights_known) {
+    const Result<bool> allowed = may_compact(kv, rt::now() + kDeadline);
+    rights_known = allowed.has_value();
+    if (allowed && !*allowed) note_cannot_compact();
+  }
+  if (!options.external_compaction) compact(*status);
+  if (used >= options.quota_bytes / 4 && !size.full() && !alarmed &&
+      used < size.part(meta::kFullFill) && my_turn())
+    lay_ballast();
 }
 
 // Many versions of etcd tell their state to the role root alone. The revision is enough to compact.
 Result<meta::Kv::Status> EtcdCare::Impl::look() {
   auto status = kv.status(rt::now() + kDeadline);
-  if (status || status.error() != Reason::kAccess) return status;
-  if (!std::exchange(sizeless, true))
-    ETCFS_LOG_WARN(
-        "etcd denies this user its status, so this node cannot monitor the database size. Give the "
-        "user the role root, or monitor etcd yourself and start it with "
-        "--auto-compaction-retention=5m");
+  uses_metrics = !status && !is_outage(status.error());
+  if (!uses_metrics) return status;
   ETCFS_TRY(const meta::RangeReply reply,
             kv.range({.key = keys.super()}, {}, rt::now() + kDeadline));
-  meta::Kv::Status unknown;
-  unknown.revision = reply.revision;
-  return unknown;
+  meta::Kv::Status partial = kv.status_from_metrics(rt::now() + kDeadline).value_or({});
+  partial.revision = reply.revision;
+  if (partial.quota_bytes > 0 && partial.db_bytes >= partial.quota_bytes)
+    partial.alarms.emplace_back("NOSPACE");
+  return partial;
 }
 
 void EtcdCare::Impl::note_version(const meta::Kv::Status& s) {
@@ -196,42 +222,63 @@ void EtcdCare::Impl::note_cannot_compact() {
       "--external-compaction");
 }
 
-void EtcdCare::Impl::set_room(int room_in) {
-  room = room_in;
-  changed.notify_all();
+// If the size was known before, work first waits for it to be readable again.
+void EtcdCare::Impl::note_sizeless() {
+  if (!sizeless_since) sizeless_since = rt::now();
+  if (used > 0 && rt::now() < *sizeless_since + kMetricsPatience) return;
+  used = 0;
+  requested_in.reset();
+  budget.note_unmeasurable();
+  if (!std::exchange(sizeless, true))
+    ETCFS_LOG_WARN(
+        "etcd denies this user its status and serves no /metrics at this endpoint, so this node "
+        "cannot keep the database from filling up. Give the user the role root, or monitor etcd "
+        "yourself and start it with --auto-compaction-retention=5m");
 }
 
-void EtcdCare::Impl::note_size(const meta::Kv::Status& s) {
-  used = static_cast<std::uint64_t>(s.db_used_bytes > 0 ? s.db_used_bytes : s.db_bytes);
-  const Time now = rt::now();
-  const std::uint64_t before = std::exchange(lowest, std::min(lowest, used));
-  if (room == kRoom) {
-    if (used < ceiling) return;
-    lowest = used;
-    unsure_since = now;
-    return set_room(kUnsure);
-  }
-  if (room == kUnsure && used >= ceiling) {
-    if (lowest < before) unsure_since = now;  // compaction is getting on
-    if (now - unsure_since < kSettle) return;
+void EtcdCare::Impl::note_size(const meta::Kv::Status& s, Time asked) {
+  sizeless_since.reset();
+  budget.note(
+      {.asked = asked,
+       .used_bytes = static_cast<std::uint64_t>(s.db_used_bytes > 0 ? s.db_used_bytes : s.db_bytes),
+       .file_bytes = static_cast<std::uint64_t>(s.db_bytes),
+       .quota_bytes = options.quota_bytes,
+       .member = s.member,
+       .revision = s.revision,
+       .alarm = alarmed,
+       .external_compaction = membership && !can_compact()},
+      membership ? membership->members().size() : kToolWriters);
+  used = size.used_bytes();
+  lowest = std::min(lowest, used);
+  if (used < size.part(meta::kFullFill)) last_with_room = asked;
+  if (size.full()) relief_until = asked + kRelief;
+  log_room();
+}
+
+void EtcdCare::Impl::log_room() {
+  const bool full = size.full(), reserve = budget.live_fill() >= meta::kReserveFill;
+  if (full && !logged_full)
     ETCFS_LOG_WARN(
-        "etcd's database is nearly full: creating files fails; delete files, or raise etcd's quota",
-        field("used_bytes", used), field("quota_bytes", options.quota_bytes));
-    return set_room(kFull);
-  }
-  if (room == kFull && used >= ends_below) return;
-  if (room == kFull) {
-    ETCFS_LOG_INFO("etcd has room again", field("used_bytes", used));
-    relief_until = now + kRelief;
-  }
-  set_room(kRoom);
+        "etcd's database is nearly full: creating files and scattered writes fail; delete files, "
+        "compact and defragment etcd, or raise etcd's quota",
+        field("used_bytes", used), field("live_bytes", size.live_bytes()),
+        field("quota_bytes", options.quota_bytes));
+  if (reserve && !logged_reserve)
+    ETCFS_LOG_WARN(
+        "etcd's reserve is used up: only reads, overwrites and deletions work; delete files, "
+        "defragment etcd, or raise etcd's quota",
+        field("live_bytes", size.live_bytes()), field("quota_bytes", options.quota_bytes));
+  if (!full && logged_full) ETCFS_LOG_INFO("etcd has room again", field("used_bytes", used));
+  logged_full = full;
+  logged_reserve = full && (reserve || logged_reserve);
 }
 
 // The first name among the living. Where commits fail, nobody knows who lives: each by chance.
 bool EtcdCare::Impl::my_turn() const {
-  const auto members = membership.members();
+  if (!membership) return false;
+  const auto members = membership->members();
   if (alarmed) return rt::Runtime::current().random_below(members.size() + 1) == 0;
-  return !members.empty() && members.begin()->first == guard.node();
+  return !members.empty() && members.begin()->first == guard->node();
 }
 
 void EtcdCare::Impl::compact(const meta::Kv::Status& s) {
@@ -239,27 +286,29 @@ void EtcdCare::Impl::compact(const meta::Kv::Status& s) {
   if (samples.empty() ||
       (s.revision > samples.back().revision && samples.back().at + kSampleEvery <= now))
     samples.push_back({now, s.revision});
-  const bool pressed = room != kRoom || alarmed || now < relief_until;
+  const bool pressed = 
+      (used > 0 && used >= size.part(meta::kFullFill)) || alarmed || now < relief_until;
   const std::uint64_t much = std::max(options.quota_bytes / 16, used / 8);
   const bool much_history = used > lowest + much;
   Nanos history = options.compact_every;
   if (much_history)
     history =
         std::min(history, used < options.quota_bytes / 4 ? kShortHistory : 2 * kShortestHistory);
-  const std::optional<Revision> awaited = deletions.awaited();
-  if (pressed || awaited) history = std::min(history, kShortestHistory);
+  if (pressed || requested()) history = std::min(history, kShortestHistory);
   Revision target;
   for (const Sample& sample : samples)
     if (sample.at + history <= now) target = sample.revision;
   while (samples.size() > 1 && samples[1].at + options.compact_every <= now) samples.pop_front();
 
-  const Nanos spacing = kLeastSpacing + std::chrono::seconds(used / kCompactedPerSecond);
+  const bool urgent = pressed || requested();
+  const Nanos spacing = meta::compaction_time(used) + (urgent ? 0s : kLeastSpacing);
   const Nanos since = now - compacted_at;
-  const bool due = since >= options.compact_every ||
-                   ((much_history || awaited) && since >= spacing) ||
-                   (pressed && (since >= spacing || compacted_at < unsure_since));
-  if (!due || target <= compacted || !(awaited || my_turn())) return;
-  if (awaited && target <= *awaited && room != kUnsure) return;  // it would delay the next one
+  const bool due = since >= options.compact_every || ((much_history || urgent) && since >= spacing);
+  // The first node may see another member or quota. This one then compacts once for each cycle.
+  const Time expected = std::max(last_with_room, size.cycle_begin()) + kOverdue + spacing;
+  const bool steps_in = size.awaited() && target > *size.awaited() &&
+                        (requested() || (pressed && (!membership || now >= expected)));
+  if (!due || target <= compacted || !(steps_in || my_turn())) return;
   if (!pressed) {  // a snapshot that is being created reads at the revision of its intent
     const auto intent = kv.range({.key = meta::VolumeKeys(keys).intent()}, {}, now + kDeadline);
     if (!intent) return;
@@ -271,21 +320,19 @@ void EtcdCare::Impl::compact(const meta::Kv::Status& s) {
     if (done.error() == Reason::kAccess) note_cannot_compact();
     return;
   }
+  cannot_compact = false;
   compacted = target;
   lowest = used;
   ETCFS_LOG_DEBUG("compacted etcd's history", field("revision", target.v),
                   field("newest", s.revision.v), field("used_bytes", used));
 }
 
-void EtcdCare::Impl::pace_deletions(const meta::Kv::Status& s) {
-  deletions.note({used, ceiling, options.quota_bytes, room == kFull, s.revision});
-  const std::optional<Revision> awaited = deletions.awaited();
+void EtcdCare::Impl::look_for_compaction() {
+  const std::optional<Revision> awaited = size.awaited();
   if (!awaited) return;
   const auto old =
       kv.range({.key = keys.super(), .keys_only = true}, *awaited, rt::now() + kDeadline);
-  // The revision is in the future if etcd has been restored from a backup.
-  if (!old && (old.error() == Reason::kCompacted || s.revision < *awaited))
-    deletions.note_compacted();
+  if (!old && old.error() == Reason::kCompacted && awaited == size.awaited()) size.note_compacted();
 }
 
 // A piece at a time.
@@ -302,15 +349,15 @@ void EtcdCare::Impl::lay_ballast() {
   }
   if (*ballast >= pieces) return;
   meta::Txn txn;
-  txn.compares.push_back(guard.compare());
+  txn.compares.push_back(guard->compare());
   txn.success.emplace_back(meta::PutOp{keys.ballast(*ballast), std::string(piece, '\0'), 0});
   const meta::TxnOutcome outcome = kv.txn(txn, rt::now() + kDeadline);
   if (outcome.done() && outcome.reply.succeeded) ++*ballast;
 }
 
-EtcdCare::EtcdCare(meta::Kv& kv, const meta::Keys& keys, const meta::Guard& guard,
-                   Membership& membership, EtcdCareOptions options)
-    : impl_(std::make_unique<Impl>(kv, keys, guard, membership, options)) {}
+EtcdCare::EtcdCare(meta::Kv& kv, meta::Budget& budget, const meta::Keys& keys,
+                   const meta::Guard* guard, const Membership* membership, EtcdCareOptions options)
+    : impl_(std::make_unique<Impl>(kv, budget, keys, guard, membership, options)) {}
 
 EtcdCare::~EtcdCare() { stop(); }
 
@@ -322,7 +369,6 @@ void EtcdCare::start() {
 
 void EtcdCare::stop() {
   if (impl_->group && !impl_->group->killed()) impl_->group->kill();
-  impl_->set_room(Impl::kRoom);
 }
 
 std::uint64_t EtcdCare::quota_bytes() const { return impl_->options.quota_bytes; }
@@ -332,30 +378,27 @@ void EtcdCare::publish_metrics() const {
   metrics::set(metrics::Gauge::kEtcdQuotaBytes, impl_->options.quota_bytes);
 }
 
-bool EtcdCare::full() const { return impl_->room == Impl::kFull; }
+bool EtcdCare::full() const { return impl_->size.full(); }
 
 std::uint64_t EtcdCare::used_bytes() const { return impl_->used; }
 
 std::uint64_t EtcdCare::available_bytes() const {
   const Impl& c = *impl_;
-  return full() || c.alarmed ? 0 : c.ceiling - std::min(c.ceiling, c.used);
+  const std::uint64_t ceiling = c.options.quota_bytes / 10 * 8;
+  return full() || c.alarmed ? 0 : ceiling - std::min(ceiling, c.used);
 }
 
-// A user's call that cannot commit anyway is left to wait, or to fail, where all others do. It
-// never waits for a compaction that this node cannot make.
-bool EtcdCare::admit_deletion(std::uint64_t records, Deleter deleter) {
+meta::Budget& EtcdCare::budget() const { return impl_->budget; }
+
+bool EtcdCare::reachable() const { return impl_->reachable; }
+
+void EtcdCare::request_compaction() {
   Impl& c = *impl_;
-  const bool can_compact = c.reachable && !c.options.external_compaction && !c.cannot_compact;
-  if (deleter == Deleter::kUser && (c.used < c.ceiling || c.alarmed || !can_compact)) return true;
-  return c.deletions.spend(records);
+  if (c.requested() || !c.can_compact()) return;
+  c.size.restart_cycle();
+  c.requested_in = c.size.cycles();
 }
 
-bool EtcdCare::paces_deletion() const { return impl_->deletions.applies(); }
-
-void EtcdCare::settle() {
-  rt::assert_in_fiber();
-  Impl& c = *impl_;
-  if (c.room == Impl::kUnsure) c.changed.wait([&c] { return c.room != Impl::kUnsure; });
-}
+bool EtcdCare::compaction_requested() const { return impl_->requested(); }
 
 }  // namespace etcfs::cluster

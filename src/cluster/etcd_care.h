@@ -4,9 +4,7 @@
 //   first among the live ones does that, by revision, leaving some history for those who read at an
 //   older revision or resume a watch. Nobody is elected: a second one would do no harm.
 // - Room. etcd refuses every put once its database reaches its quota (alarm NOSPACE), and beats are
-//   puts. So at 80 % of the quota, where compaction does not help, nothing new is created here
-//   (ENOSPC), until the database is below 72 % again. Whatever needs no more records goes on.
-// - Deleting. It adds history too, so near that ceiling it proceeds in portions (DeletionBudget).
+//   puts. This class measures the database for the meta::Budget, which keeps it below that.
 // - Ballast. Once the database is large, some keys without a meaning stand in it. Should the alarm
 // come
 //   all the same, `etcfsctl rescue` frees them by deletes alone, which etcd then still takes: room
@@ -22,6 +20,10 @@
 #include "meta/guard.h"
 #include "meta/kv.h"
 #include "meta/schema/keys.h"
+
+namespace etcfs::meta {
+class Budget;
+}
 
 namespace etcfs::cluster {
 
@@ -41,28 +43,34 @@ bool known_bad_server(std::string_view version);
 // Whether etcd lets this user compact. Compacts nothing. Blocks.
 Result<bool> may_compact(meta::Kv& kv, Time deadline);
 
+// Kv::status(), or for a user who may not call that the same from /metrics. Blocks.
+Result<meta::Kv::Status> database_status(meta::Kv& kv, Time deadline);
+// The quota that a node with these options assumes. Blocks.
+std::uint64_t effective_quota(meta::Kv& kv, const meta::Kv::Status& status,
+                              const EtcdCareOptions& options, Time deadline);
+
 class EtcdCare {
  public:
-  EtcdCare(meta::Kv& kv, const meta::Keys& keys, const meta::Guard& guard, Membership& membership,
-           EtcdCareOptions options);
+  // A tool has neither `guard` nor `membership`. It compacts only near the quota.
+  EtcdCare(meta::Kv& kv, meta::Budget& budget, const meta::Keys& keys, const meta::Guard* guard,
+           const Membership* membership, EtcdCareOptions options);
   ~EtcdCare();
   void start();  // does not block
-  void stop();   // does not block; whoever waits in settle() goes on
+  void stop();   // does not block
 
   // No room for more records: what makes some answers kMetadataFull.
   bool full() const;
-  // Blocks while the ceiling has just been reached and it is not known yet whether compaction
-  // helps.
-  void settle();
   // The size of etcd's database at the last poll, and how much it may grow until full().
   std::uint64_t used_bytes() const;
   std::uint64_t available_bytes() const;
   std::uint64_t quota_bytes() const;
 
-  // Whether so many files or records may be deleted now. Otherwise the caller asks again later.
-  enum class Deleter { kUser, kJob };
-  bool admit_deletion(std::uint64_t records, Deleter deleter);
-  bool paces_deletion() const;  // etcd is so full that jobs pause at times
+  meta::Budget& budget() const;
+  bool reachable() const;  // false if the last poll has failed
+
+  // Has the history compacted and the live size measured, if this node can. Does not block.
+  void request_compaction();
+  bool compaction_requested() const;
 
   void publish_metrics() const;  // brings the gauges up to date; does not block
 

@@ -6,6 +6,7 @@
 #include <memory>
 
 #include "base/log.h"
+#include "meta/budget/paced_kv.h"
 #include "meta/schema/volume_keys.h"
 #include "rt/rt.h"
 #include "sim/fakes/sim_kv.h"
@@ -23,7 +24,7 @@ struct Node {
     EXPECT_TRUE(joined);
     guard = std::make_unique<meta::Guard>(kKeys, name, joined->epoch);
     membership.start();
-    care = std::make_unique<EtcdCare>(kv, kKeys, *guard, membership, options);
+    care = std::make_unique<EtcdCare>(kv, budget, kKeys, guard.get(), &membership, options);
     care->start();
   }
   ~Node() { group.kill(); }
@@ -35,10 +36,15 @@ struct Node {
   void erase(const std::string& prefix) {
     meta::Txn txn;
     txn.success.emplace_back(meta::DeleteOp{prefix, meta::prefix_end(prefix)});
-    EXPECT_TRUE(kv.txn(txn, rt::now() + 5s).done());
+    EXPECT_TRUE(paced.txn(txn, rt::now() + 5s).done());
+  }
+  void wait_for_room(meta::Work work) {
+    while (!budget.admits(work)) budget.wait_for_change(rt::now());
   }
   rt::Group group;
   sim::SimKv kv;
+  meta::Budget budget;
+  meta::PacedKv paced{kv, budget};
   Membership membership;
   std::unique_ptr<meta::Guard> guard;
   std::unique_ptr<EtcdCare> care;
@@ -166,7 +172,7 @@ TEST(EtcdCare, MuchHistoryGoesBeforeItFillsTheDatabase) {
     for (int i = 0; i < 300; ++i) {  // 100 MB in a minute, one version of which counts
       b.put("k", 350'000);
       ASSERT_FALSE(a.care->full() || b.care->full());
-      b.care->settle();
+      b.wait_for_room(meta::Work::kCreation);
       rt::sleep_for(200ms);
     }
     EXPECT_LT(bed.server.status().db_bytes, static_cast<std::int64_t>(kSmall.quota_bytes));
@@ -178,8 +184,7 @@ TEST(EtcdCare, FullAtTheCeilingUntilSomethingIsDeleted) {
   bed.run([&] {
     Node a(bed.runtime, bed.server, "a", kSmall), b(bed.runtime, bed.server, "b", kSmall);
     for (int i = 0; i < 140; ++i) a.put("k" + std::to_string(i), 100'000);
-    rt::sleep_for(1500ms);
-    a.care->settle();  // compaction does not help
+    rt::sleep_for(15s);  // compaction does not help
     EXPECT_TRUE(a.care->full());
     rt::sleep_for(2s);
     EXPECT_TRUE(b.care->full());
@@ -192,7 +197,7 @@ TEST(EtcdCare, FullAtTheCeilingUntilSomethingIsDeleted) {
 
 // Deletes keys of 900 bytes on node b, which is not the one that usually compacts. Returns the
 // largest size of the database, in percent of the quota.
-std::int64_t peak_while_deleting(unsigned percent, EtcdCare::Deleter deleter) {
+std::int64_t peak_while_deleting(unsigned percent) {
   constexpr EtcdCareOptions kTiny{.quota_bytes = kMiB};
   Bed bed;
   std::int64_t peak = 0;
@@ -204,32 +209,30 @@ std::int64_t peak_while_deleting(unsigned percent, EtcdCare::Deleter deleter) {
     while (keys % 5 != 0 || size() < percent) a.put(key(keys++), 0);
     rt::sleep_for(5s);
     for (const unsigned kept = keys / 2; keys > kept;) {
-      while (!b.care->admit_deletion(1, deleter)) rt::sleep_for(50ms);
+      b.wait_for_room(meta::Work::kDeletion);
       b.erase(key(--keys));
+      EXPECT_TRUE(percent >= 80 || !a.care->full());
       if (keys % 5 == 0) peak = std::max(peak, size());
     }
   });
   return peak;
 }
 
-TEST(EtcdCare, AJobThatDeletesStaysBelowTheCeiling) {
-  EXPECT_LT(peak_while_deleting(70, EtcdCare::Deleter::kJob), 80);
+TEST(EtcdCare, DeletionsDoNotMakeTheDatabaseFull) {
+  EXPECT_LT(peak_while_deleting(70), 84);
 }
 
 TEST(EtcdCare, AUserWhoDeletesInAFullDatabaseStaysBelowTheQuota) {
-  EXPECT_LT(peak_while_deleting(90, EtcdCare::Deleter::kUser), 98);
+  EXPECT_LT(peak_while_deleting(90), 98);
 }
 
-TEST(EtcdCare, OnlyAJobWaitsForAnExternalCompaction) {
+TEST(EtcdCare, AnotherNodeCompactsIfTheFirstOneSeesNoNeed) {
   Bed bed;
   bed.run([&] {
-    Node a(bed.runtime, bed.server, "a", {.quota_bytes = kMiB, .external_compaction = true});
-    for (unsigned n = 0; n < 90; ++n) a.put(std::to_string(n), 10 * kKiB);
-    rt::sleep_for(5s);
-    for (unsigned n = 0; n < 1000; ++n)
-      ASSERT_TRUE(a.care->admit_deletion(1, EtcdCare::Deleter::kUser));
-    EXPECT_FALSE(a.care->admit_deletion(1000, EtcdCare::Deleter::kJob) &&
-                 a.care->admit_deletion(1, EtcdCare::Deleter::kJob));
+    Node a(bed.runtime, bed.server, "a", {}), b(bed.runtime, bed.server, "b", kSmall);
+    for (int i = 0; i < 140; ++i) b.put("k", 100'000);
+    rt::sleep_for(30s);
+    EXPECT_LT(b.care->used_bytes(), kMiB);
   });
 }
 

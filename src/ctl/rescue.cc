@@ -6,6 +6,7 @@
 
 #include "ctl/commands.h"
 #include "ctl/output.h"
+#include "ctl/pacing/tool_kv.h"
 #include "ctl/progress/waiting.h"
 #include "input/advice.h"
 
@@ -17,12 +18,12 @@ constexpr int kSameLooks = 3;
 
 // Compaction goes on for a while after it was accepted: until the size in use stays.
 Result<meta::Kv::Status> settled(const Context& context) {
-  ETCFS_TRY(meta::Kv::Status last, context.kv.status(context.deadline()));
+  ETCFS_TRY(meta::Kv::Status last, cluster::database_status(context.kv, context.deadline()));
   const Waiting waiting("etcd to finish the compaction");
   const Time until = rt::now() + kPatience;
   for (int same = 0; same < kSameLooks && rt::now() < until;) {
     rt::sleep_for(kRescuePollInterval);
-    ETCFS_TRY(meta::Kv::Status now, context.kv.status(context.deadline()));
+    ETCFS_TRY(meta::Kv::Status now, cluster::database_status(context.kv, context.deadline()));
     same = now.db_used_bytes >= last.db_used_bytes ? same + 1 : 0;
     last = std::move(now);
   }
@@ -37,10 +38,21 @@ std::string etcdctl_command(const Common& common) {
          (common.user.empty() ? "" : " --user root");
 }
 
+// Nodes of release 0.3 and earlier send all their uncommitted changes at once, and go on writing.
+std::string quota_advice(const Context& context, const meta::Kv::Status& status) {
+  const std::uint64_t quota = cluster::effective_quota(
+      context.kv, status, etcd_care_options(context.common), context.deadline());
+  const std::uint64_t larger = std::max(2 * static_cast<std::uint64_t>(status.db_bytes), quota + kGiB);
+  return fmt::format(
+      "If more than {} stay in use, or the alarm returns, only a larger quota helps: stop the "
+      "programs that write, restart each member with --quota-backend-bytes={}, and disarm the alarm",
+      human_bytes(quota / 10 * 9), larger);
+}
+
 }  // namespace
 
 int rescue(const Context& context) {
-  const auto before = context.kv.status(context.deadline());
+  const auto before = cluster::database_status(context.kv, context.deadline());
   const bool sizeless = !before && before.error() == Reason::kAccess;  // for want of the role root
   if (!before && !sizeless) return context.fail_etcd(before.error());
   meta::Txn txn;
@@ -52,8 +64,8 @@ int rescue(const Context& context) {
     if (r.error() != Reason::kAccess) return context.fail_etcd(r.error());
     return context.fail(fmt::format(
         "the reserve is deleted, but etcd does not let this user compact. As etcd's root, run "
-        "'etcdctl compact --physical {}', 'etcdctl defrag --cluster' and 'etcdctl alarm disarm'",
-        deleted.reply.revision.v));
+        "'etcdctl compact --physical {}', 'etcdctl defrag --cluster' and 'etcdctl alarm disarm'. {}",
+        deleted.reply.revision.v, quota_advice(context, before.value_or({}))));
   }
   if (sizeless) {
     context.err << "etcfsctl: done, but etcd does not tell this user the size of its database\n";
@@ -77,7 +89,7 @@ int rescue(const Context& context) {
                      human_bytes(bytes(before->db_used_bytes)),
                      human_bytes(bytes(after->db_used_bytes)), human_bytes(bytes(after->db_bytes)))
       << "etcd counts some freed pages as in use until it commits again or is defragmented.\n";
-  if (after->alarms.empty()) {
+  if (after->alarms.empty() && after->revision != Revision{}) {  // /metrics has neither
     context.out << "etcd has no alarm.\n";
     return 0;
   }
@@ -85,7 +97,8 @@ int rescue(const Context& context) {
   context.out << "The nodes resume once etcd is defragmented and the alarm is cleared:\n"
               << fmt::format("  {} defrag --cluster\n", etcdctl)
               << fmt::format("  {} alarm disarm\n", etcdctl)
-              << "Then delete files, or give etcd a larger --quota-backend-bytes.\n";
+              << "Then delete files.\n"
+              << quota_advice(context, *after) << ".\n";
   return 0;
 }
 

@@ -13,6 +13,7 @@
 #include "ctl/process/process.h"
 #include "input/advice.h"
 #include "input/endpoint.h"
+#include "ctl/pacing/tool_kv.h"
 #include "meta/etcd/etcd_kv.h"
 
 namespace etcfs::ctl {
@@ -40,8 +41,9 @@ std::string explain(Reason reason, const Common& common) {
     case Reason::kAccess:
       return fmt::format("etcd at {}: {}", where, input::access_denied_text(common));
     case Reason::kMetadataFull:
-      return fmt::format("etcd at {} is out of space (NOSPACE alarm): {} makes room", where,
-                         common.command("rescue"));
+      return fmt::format(
+          "etcd at {} is out of space: raise its quota, or after a NOSPACE alarm run {}", where,
+          common.command("rescue"));
     case Reason::kCorrupt:
       return fmt::format("{}: {}; '{}' tells which", common.fs_name, reason_text(reason),
                          common.command("check"));
@@ -150,7 +152,9 @@ int run_session(const Common& common, std::ostream& out, std::ostream& err,
       err << "etcfsctl: " << escape_controls(why) << '\n';
     } else {
       const meta::Keys keys(common.fs_name);
-      status = command(Context{**kv, keys, checked, out, err, &why});
+      meta::Budget budget;
+      ToolKv paced(**kv, budget, keys, etcd_care_options(common));
+      status = command(Context{paced, keys, checked, out, err, &why});
     }
     runtime.stop();
   });

@@ -6,9 +6,9 @@
 #include <spdlog/fmt/fmt.h>
 
 #include "block/compact_maps.h"
-#include "cluster/etcd_care.h"
 #include "ctl/commands.h"
 #include "ctl/output.h"
+#include "ctl/pacing/tool_kv.h"
 #include "input/values.h"
 #include "meta/schema/features.h"
 #include "meta/schema/stamps.h"
@@ -87,17 +87,6 @@ int report_upgrade(const Context& context, bool changed) {
   return 0;
 }
 
-// As a node does, this prefers the quota that etcd reports to the default.
-Result<std::uint64_t> etcd_quota_for_limits(const Context& context) {
-  const std::uint64_t standard = cluster::EtcdCareOptions().quota_bytes;
-  const std::uint64_t configured =
-      input::parse_size(context.common.setting("etcd-quota")).value_or(standard);
-  ETCFS_TRY(const meta::Kv::Status status, context.kv.status(context.deadline()));
-  return configured == standard && status.quota_bytes > 0
-             ? static_cast<std::uint64_t>(status.quota_bytes)
-             : configured;
-}
-
 Result<void> count_volumes(const Context& context) {
   // A read that has failed is tried again only if etcd still answers.
   const volume::Catalog catalog(context.kv, context.keys, [&context]() -> Result<void> {
@@ -105,7 +94,10 @@ Result<void> count_volumes(const Context& context) {
     return {};
   });
   ETCFS_TRY(const auto volumes, catalog.volumes());
-  ETCFS_TRY(const std::uint64_t quota, etcd_quota_for_limits(context));
+  const auto status = context.kv.status(context.deadline());
+  if (!status && status.error() != Reason::kAccess) return status.error();
+  const std::uint64_t quota = cluster::effective_quota(
+      context.kv, status.value_or({}), etcd_care_options(context.common), context.deadline());
   for (const auto& [id, record] : volumes)
     if (record.metadata_limit == meta::MetadataLimit::kUncounted)
       ETCFS_CHECK(

@@ -18,6 +18,7 @@
 #include "fs/durability/loss_ledger.h"
 #include "fs/rejoin/ended_epoch.h"
 #include "fs/store/family_contents.h"
+#include "meta/budget/paced_kv.h"
 #include "meta/guard.h"
 #include "meta/schema/features.h"
 #include "peer/node_channel.h"
@@ -53,7 +54,9 @@ struct Node::Impl {
         config(std::move(config)),
         keys(this->config.fs_name) {}
 
-  meta::Kv& kv;
+  meta::Kv& kv;  // for heartbeats, fences and stamps, which never wait for room in etcd
+  meta::Budget budget;
+  meta::PacedKv paced_kv{kv, budget};
   cluster::MonitoredDevice device;
   fs::KernelCache& kernel;
   NodeConfig config;
@@ -243,7 +246,11 @@ struct Node::Impl {
       if (stream) stream->fence_now();
       on_fenced();
     });
-    stream = std::make_unique<meta::CommitStream>(kv, keys, *guard, limits);
+    budget.enter(meta::Budget::Phase::kRecovering);
+    care = std::make_unique<cluster::EtcdCare>(kv, budget, keys, guard.get(), membership.get(),
+                                               config.etcd);
+    care->start();
+    stream = std::make_unique<meta::CommitStream>(paced_kv, keys, *guard, limits, &budget);
     stream->on_fenced([this] { on_fenced(); });
     ETCFS_CHECK(start_stream(joined.seq));
     start_channel();
@@ -263,7 +270,7 @@ struct Node::Impl {
     // Others may have seen the device grow before this host does.
     meta::Super here = super;
     here.device_blocks = std::min(super.device_blocks, device_blocks);
-    space = std::make_unique<block::Space>(kv, keys, *guard, *stream, here);
+    space = std::make_unique<block::Space>(paced_kv, keys, *guard, *stream, here);
     space->resize(super.device_blocks, device_blocks);
     space->continue_epoch(generation, /*rejoins=*/static_cast<bool>(config.ended));
     space->set_nodes(
@@ -292,14 +299,12 @@ struct Node::Impl {
     config.locks.generation = config.fs.generation = generation;
     config.fs.copies_last = config.membership.ttl;
     config.fs.in_place_grace = config.locks.in_place_grace;
-    locks = std::make_unique<cluster::LockService>(kv, keys, *guard, *stream, *membership,
+    locks = std::make_unique<cluster::LockService>(paced_kv, keys, *guard, *stream, *membership,
                                                    grant_loader, config.locks);
     fencing = std::make_unique<cluster::FenceService>(kv, keys, *guard, *membership,
                                                       config.fence_agent, config.fencing);
     ETCFS_CHECK(start_space(joined.proven_dead));
-    care = std::make_unique<cluster::EtcdCare>(kv, keys, *guard, *membership, config.etcd);
-    care->start();
-    fs = std::make_unique<fs::Filesystem>(fs::Filesystem::Deps{.kv = kv,
+    fs = std::make_unique<fs::Filesystem>(fs::Filesystem::Deps{.kv = paced_kv,
                                                                .keys = keys,
                                                                .guard = *guard,
                                                                .stream = *stream,
@@ -323,6 +328,7 @@ struct Node::Impl {
     fencing->start();
     ETCFS_CHECK(rejoin());
     space->restored();
+    budget.enter(meta::Budget::Phase::kServing);
     if (config.metrics)
       gauge_refresh.emplace(kGaugeRefreshInterval, [this] { (void)space->totals(); });
     storage_monitor.emplace(kv, keys,
@@ -378,18 +384,21 @@ struct Node::Impl {
   void start_scrubber() {
     if (!config.scrub) return;
     const auto reclaim_orphan = [this](Ino ino) { fs->reclaim_orphan(ino); };
-    scrubber.emplace(cluster::scrub::Deps{kv, keys, *guard, *stream, *membership, *space, device,
-                                          reclaim_orphan, config.fs.read_only},
+    config.scrub->journal_fits = [this](std::uint64_t bytes) {
+      return bytes + care->quota_bytes() / 10 <= care->available_bytes();
+    };
+    scrubber.emplace(cluster::scrub::Deps{paced_kv, keys, *guard, *stream, *membership, *space,
+                                          device, reclaim_orphan, config.fs.read_only},
                      *config.scrub);
   }
 
   Result<void> stop() {
     Result<void> written;
+    budget.enter(meta::Budget::Phase::kStopping);
     if (scrubber) scrubber->stop();
     if (fencing) fencing->stop();
     if (fs) written = fs->stop();
     if (gauge_refresh) gauge_refresh->stop();
-    if (care) care->stop();
     dead_space.reset();
     storage_monitor.reset();
     if (growth) growth->stop();
@@ -405,6 +414,7 @@ struct Node::Impl {
                      log::field("steps", n.steps), log::field("mutations", n.mutations),
                      log::field("folded", n.folded), log::field("unknown", n.unknown));
     }
+    if (care) care->stop();
     device.stop();
     if (membership) {
       if (started && !fenced) {

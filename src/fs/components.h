@@ -153,8 +153,8 @@ struct Components : private FileHost {
   // lifetime/
   InodeDeleter deleter{{d.stream, d.locks, store, io, removed, cache, opens, prefetcher, advisory}};
   OrphanReaper reaper{
-      {coherence, d.kv, d.keys, d.stream, d.space, store, limits, lifecycle, lease, cache, opens,
-       open_refs, attempts, writer, deleter,
+      {coherence, d.kv, d.keys, d.stream, d.space, store, lifecycle, lease, cache, opens, open_refs,
+       attempts, writer, deleter,
        [this](Ino ino) {
          return forward::ForwardedCall(forwarding, ino, forward::Use::kBackground).reap();
        },
@@ -198,10 +198,10 @@ struct Components : private FileHost {
   forward::Services services{{coherence, d.guard, d.stream, d.membership, d.channel, d.locks,
                               lifecycle, hints, cache, opens, forward_policy, activity, routes,
                               registrations, orphan_poll, options}};
-  const forward::Executor::Deps executors{coherence, d.keys,     d.guard,     d.stream, d.locks,
-                                          io,        lease,      limits,      cache,    opens,
-                                          open_refs, runner,     reaper,      barriers, lookup_body,
-                                          data_body, entry_body, rename_body, services};
+  const forward::Executor::Deps executors{coherence,  d.keys,      d.guard,  d.stream,    d.locks,
+                                          io,         lease,       cache,    opens,       open_refs,
+                                          runner,     reaper,      barriers, lookup_body, data_body,
+                                          entry_body, rename_body, services};
   forward::LoanAgent loans{
       {d.keys, d.channel, d.memory, io, lease, cache, opens, advisory, routes, services}};
   forward::InheritedReceipts inherited_receipts{
@@ -217,7 +217,7 @@ struct Components : private FileHost {
 
   // data/
   Mover mover{{d.keys, d.guard, d.stream, d.membership, d.space, io, lifecycle, lease, reader,
-               cache, runner, options.mover, options.read_only}};
+               cache, runner, options.mover, options.read_only, [this] { return etcd_fill(); }}};
   Syncer syncer{
       {coherence, d.stream, d.losses, io, writeback, lifecycle, lease, cache, opens, advisory}};
   ReadOp read_op{{coherence, data_body, runner, forwarding}};
@@ -229,9 +229,8 @@ struct Components : private FileHost {
 
   // namespace/
   CreateOps create_ops{
-      {coherence, entry_body, limits, reply_cache, runner, opener, handle_ops, forwarding}};
-  LinkOps link_ops{
-      {coherence, entry_body, rename_body, limits, reply_cache, runner, barriers, forwarding}};
+      {coherence, entry_body, reply_cache, runner, opener, handle_ops, forwarding}};
+  LinkOps link_ops{{coherence, entry_body, rename_body, reply_cache, runner, barriers, forwarding}};
   LookupOps lookup_ops{{coherence, lookup_body, runner, forwarding}};
   ListingOps listing_ops{{coherence, listing_body, cache, runner, mount_point, opener, anchors}};
 
@@ -256,6 +255,8 @@ struct Components : private FileHost {
   Time lease_end() const override { return d.membership.deadline(); }
   bool is_open(Ino ino) const override { return opens.is_open(ino); }
   bool metadata_is_full() const override { return limits.full(); }
+  double etcd_fill() const override { return limits.etcd_fill(); }
+  std::uint64_t etcd_writeback_bytes() const override { return limits.writeback_bytes(); }
   Result<void> may_change(VolumeId id) const override { return access.may_change(id); }
   bool try_pin(InodeState& inode) override { return cache.try_pin(inode); }
   void unpin(InodeState& inode) override { cache.unpin(inode); }

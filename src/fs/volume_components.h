@@ -82,7 +82,7 @@ struct VolumeComponents {
                          replicas, read_only}};
   ControlSessions sessions{{c.lifecycle, service}};
   VolumeUsage usage{{d.kv, d.keys, c.lease, c.cache, c.escrow}};
-  LockBudget lock_budget{{c.advisory, views, usage, c.status}};
+  LockBudget lock_budget{{c.advisory, views, usage, c.status, c.limits}};
 
   LiveTree live_tree{c, usage};
   SnapshotTree snapshot_tree{{catalog, c.device.reader(), c.damage, c.lifecycle, c.opens,

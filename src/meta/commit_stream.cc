@@ -13,9 +13,11 @@
 #include "base/assert.h"
 #include "base/log.h"
 #include "base/metrics.h"
+#include "meta/budget/budget.h"
 #include "meta/commit_batch.h"
 #include "meta/group_commit.h"
 #include "meta/schema/records.h"
+#include "rt/cancel.h"
 #include "rt/wait_account.h"
 
 namespace etcfs::meta {
@@ -72,6 +74,7 @@ struct CommitStream::Impl {
 
   bool full() const { return queue.size() >= queue_cap || queued_bytes >= limits.queued_bytes; }
   bool urgent() const { return waiting > 0 || stopping || full() || batch_full; }
+  CommitBatch::Room allowed() const { return {room.ops, std::min(room.bytes, kv.batch_bytes())}; }
   void hurry() {
     if (gathering) hurry_cond.notify_one();
   }
@@ -84,6 +87,7 @@ struct CommitStream::Impl {
   std::vector<std::function<void()>> fenced_fns;
   std::optional<rt::Group> group;
   StepKeeper* keeper = nullptr;
+  Budget* budget = nullptr;
 
   std::deque<Queued> queue;  // steps committed + 1 … appended
   std::size_t queued_bytes = 0;
@@ -125,7 +129,7 @@ void CommitStream::Impl::gather() {
   batch.clear();
   batch_full = false;
   for (Queued& q : queue)
-    if ((batch_full = !batch.add(q.step, room))) break;
+    if ((batch_full = !batch.add(q.step, allowed()))) break;
   gathering = true;
   const Time until = last_sent + kGather;
   while (!urgent() && rt::now() < until)
@@ -338,8 +342,10 @@ void CommitStream::Impl::note_speed(std::size_t steps, Nanos took) {
   queue_cap = std::min(limits.queued_steps, std::max(kLeastQueued, by_time));
 }
 
-CommitStream::CommitStream(Kv& kv, const Keys& keys, const Guard& guard, Limits limits)
+CommitStream::CommitStream(Kv& kv, const Keys& keys, const Guard& guard, Limits limits,
+                           Budget* budget)
     : impl_(std::make_unique<Impl>(kv, keys, guard, limits)) {
+  impl_->budget = budget;
   impl_->queue_cap = std::min(limits.queued_steps, kLeastQueued);
 }
 
@@ -373,12 +379,19 @@ void CommitStream::stop() {
   s.ended_cond.wait([&] { return s.ended; });
 }
 
-Result<void> CommitStream::wait_room() {
+Result<void> CommitStream::wait_room(Work work) {
   rt::assert_in_fiber();
   Impl& s = *impl_;
-  while (true) {
+  for (const Time since = rt::now();;) {
     if (s.is_fenced) return Reason::kFenced;
     if (s.stopping) return Reason::kShutdown;
+    if (s.budget && s.budget->refuses(work)) return Reason::kMetadataFull;
+    if (s.budget && !s.budget->admits(work, s.queued_bytes)) {
+      if (s.budget->abandons(work)) return Reason::kShutdown;
+      if (work < Work::kAccepted && rt::cancelled()) return Reason::kInterrupted;
+      s.budget->wait_for_change(since);
+      continue;
+    }
     if (!s.full()) return {};
     s.hurry();
     const rt::WaitScope wait_scope(rt::WaitCause::kCommit);
@@ -405,7 +418,7 @@ StepNo CommitStream::append(Step step) {
   s.queue.push_back({std::move(step), bytes});
   if (s.queue.size() == 1) s.work_cond.notify_one();
   if (s.gathering) {
-    if (!s.batch_full) s.batch_full = !s.batch.add(s.queue.back().step, s.room);
+    if (!s.batch_full) s.batch_full = !s.batch.add(s.queue.back().step, s.allowed());
     if (s.urgent()) s.hurry();
   }
   return s.appended;

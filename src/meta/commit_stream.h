@@ -15,11 +15,14 @@
 
 #include "base/ids.h"
 #include "base/result.h"
+#include "meta/budget/work.h"
 #include "meta/guard.h"
 #include "meta/kv.h"
 #include "rt/rt.h"
 
 namespace etcfs::meta {
+
+class Budget;
 
 struct Mutation {
   std::string key;
@@ -66,7 +69,8 @@ class CommitStream {
     std::uint64_t transactions = 0, steps = 0, mutations = 0, folded = 0, unknown = 0;
   };
 
-  CommitStream(Kv& kv, const Keys& keys, const Guard& guard, Limits limits);
+  CommitStream(Kv& kv, const Keys& keys, const Guard& guard, Limits limits,
+               Budget* budget = nullptr);
   ~CommitStream();
 
   void keep_steps(StepKeeper& keeper);  // before start()
@@ -76,7 +80,9 @@ class CommitStream {
   void stop();  // blocks until all is committed, or fenced; no appends after
 
   // Blocks while the stream is full. Every operation calls it before it looks at any state.
-  Result<void> wait_room();  // kFenced, kShutdown
+  // It also blocks while etcd has no room for that work. Fails with kFenced or kShutdown, and for
+  // work that is not accepted yet also with kInterrupted or kMetadataFull.
+  Result<void> wait_room(Work work = Work::kAccepted);
   // Never blocks, never fails; after fencing the step goes nowhere. Folding: a key may occur in
   // many steps; within one step at most once.
   StepNo append(Step step);

@@ -157,8 +157,14 @@ class Kv {
     Revision revision;
     std::vector<std::string> alarms;
     std::int64_t quota_bytes = 0;  // positive if the server reports it (etcd 3.6)
+    std::uint64_t member = 0;
   };
   virtual Result<Status> status(Time deadline) = 0;
+  // One attempt to read the same from /metrics, which has the quota but no revision or alarms.
+  virtual Result<Status> status_from_metrics(Time /*deadline*/) { return Reason::kNotSupported; }
+
+  // The size up to which a caller should combine writes into one transaction. Does not block.
+  virtual std::size_t batch_bytes() const { return SIZE_MAX; }
 };
 
 }  // namespace etcfs::meta

@@ -26,7 +26,8 @@ BulkWriter::~BulkWriter() {
 }
 
 Result<void> BulkWriter::make_room(std::size_t ops, std::size_t bytes) {
-  if (batch_.size() + ops > width_ * width_ || batch_bytes_ + bytes > kMaxBytes)
+  if (batch_.size() + ops > width_ * width_ ||
+      batch_bytes_ + bytes > std::min(kMaxBytes, kv_.batch_bytes()))
     ETCFS_CHECK(send());
   batch_bytes_ += bytes;
   return {};

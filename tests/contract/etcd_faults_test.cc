@@ -8,6 +8,7 @@
 #include "base/log.h"
 #include "cluster/etcd_care.h"
 #include "etcd_rpc.grpc.pb.h"
+#include "meta/budget/budget.h"
 #include "tests/contract/kv_bed.h"
 #include "tests/contract/tcp_proxy.h"
 
@@ -248,7 +249,8 @@ TEST(EtcdFaults, TheAlarmCorruptIsLoggedOnce) {
     const meta::Keys keys("t");
     const meta::Guard guard(keys, "a", Epoch{1});
     cluster::Membership membership(*client, keys, "a", {}, {});
-    cluster::EtcdCare care(*client, keys, guard, membership, {.poll = 20ms});
+    meta::Budget budget;
+    cluster::EtcdCare care(*client, budget, keys, &guard, &membership, {.poll = 20ms});
     const auto errors = log::error_count();
     care.start();
     EXPECT_TRUE(eventually(

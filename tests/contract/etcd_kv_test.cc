@@ -322,6 +322,7 @@ TEST(EtcdKv, AFullDatabaseIsSaidToBeFull) {
     EXPECT_EQ(outcome.kind, Kind::kUnknown);
     EXPECT_EQ(reason_name(outcome.reason), "kMetadataFull");
     EXPECT_EQ(client->status(soon())->alarms, std::vector<std::string>{"NOSPACE"});
+    EXPECT_EQ(client->status_from_metrics(soon()).value_or({}).quota_bytes, 4'000'000);
     meta::Txn in_failure;
     in_failure.failure = {meta::PutOp{"b", "1"}};
     outcome = client->txn(in_failure, soon());
@@ -497,6 +498,10 @@ TEST(EtcdKv, TlsWithCertificatesOnBothSides) {
       Client client(runtime, good);
       put(*client, "a", "1");
       EXPECT_EQ(get(*client, "a"), "1");
+      const auto metrics = client->status_from_metrics(soon());
+      ASSERT_TRUE(metrics);
+      EXPECT_EQ(metrics->quota_bytes, std::int64_t{2 * kGiB});
+      EXPECT_EQ(metrics->member, client->status(soon())->member);
     }
     EtcdOptions no_certificate = good, no_tls, wrong_ca = good;
     no_certificate.cert_file = no_certificate.key_file = "";
@@ -504,6 +509,7 @@ TEST(EtcdKv, TlsWithCertificatesOnBothSides) {
     wrong_ca.ca_file = dir + "/client.crt";
     for (const EtcdOptions& bad : {no_certificate, no_tls, wrong_ca}) {
       Client client(runtime, bad);
+      EXPECT_FALSE(client->status_from_metrics(soon()));
       EXPECT_FALSE(client->range(RangeOp{"a", {}}, Revision{}, rt::now() + 1s));
       EXPECT_EQ(client->txn(put_txn("a", "2"), rt::now() + 1s).kind, Kind::kUnknown);
     }

@@ -85,6 +85,29 @@ class Ceiling(Bed):
         wait_for("the size to fall", lambda: self.used() < 0.3 * QUOTA_MB * MB, 40, 0.1)
 
 
+class Extents(Bed):
+    etcd_args = ("--quota-backend-bytes", str(8 * MB))
+    mount_args = ()  # the nodes learn the quota from etcd
+
+    def test_scattered_writes_are_refused_and_the_accepted_ones_commit(self):
+        for i in range(60):
+            self.etcdctl("put", f"foreign/{i}", "y" * 100_000)
+        accepted = 0
+        with open(self.a / "image", "wb", buffering=0) as image:
+            with self.assertRaises(OSError) as raised:
+                while True:
+                    os.pwrite(image.fileno(), b"data", accepted * MB)
+                    accepted += 1
+            self.assertEqual(errno.ENOSPC, raised.exception.errno)
+            os.pwrite(image.fileno(), b"over", 0)
+            os.fsync(image.fileno())
+        self.bed.wait_for_log("a", "etcd's database is nearly full")
+        with open(self.b / "image", "rb") as image:
+            self.assertEqual([b"over", b"data", b""],
+                             [os.pread(image.fileno(), 4, n * MB) for n in (0, accepted - 1, accepted)])
+        self.assertEqual("", self.etcdctl("alarm", "list").stdout.strip())
+
+
 class Alarm(Bed):
     QUOTA_REACHED = ("etcd's database has reached its quota: operations that need a commit wait. "
                      "Run etcfsctl rescue, defragment etcd's members and disarm the alarm")

@@ -114,7 +114,7 @@ Result<void> RecordWriter::remove_marks(const std::function<bool(Family)>& chose
       if (!record || id.holder != store_.self() || record->in_place.none()) continue;
       const Family family = store_.family_of(key);
       if (!chosen(family)) continue;
-      ETCFS_CHECK(stream_.wait_room());
+      ETCFS_CHECK(stream_.wait_room(meta::Work::kCommit));
       if (FamilyLock* lock = table_.find(family)) lock->marks().restrict_to({});
       meta::Step step;
       store_.stage_marks(step, family, {});

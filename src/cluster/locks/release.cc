@@ -17,7 +17,7 @@ constexpr std::size_t kMaxEvictionWorkers = 8;
 std::optional<StepNo> Releaser::release(FamilyLock& lock, const LockModes& keep) {
   const FamilyLock::Change change(lock, RecordState::kReleasing);
   const auto obsolete = [&] { return d_.lifecycle.fenced() || lock.claimed().none(); };
-  (void)d_.stream.wait_room();
+  (void)d_.stream.wait_room(meta::Work::kCommit);
   if (obsolete()) return std::nullopt;
   lock.begin_release(keep);
   std::vector<meta::Mutation> mutations = d_.client.prepare_release(lock.family(), *lock.release());

@@ -15,7 +15,7 @@ constexpr Nanos kBurst = 100ms, kLongestSleep = 100ms;
 constexpr std::uint64_t kRequestKeys = 10;  // what a request costs besides its keys
 constexpr std::uint64_t kKeyBytes = 512;    // a large value counts as several keys
 constexpr std::uint64_t kSmallestRead = 64 * kKiB;
-constexpr std::size_t kPartFacts = 16'000;  // at most 52 bytes each
+constexpr std::size_t kPartFacts = 16'000, kMaxFactBytes = 52;
 
 bool transient(Reason reason) {
   return reason == Reason::kTimeout || reason == Reason::kUnavailable ||
@@ -125,6 +125,14 @@ Result<void> Job::pace() {
 }
 
 Result<void> Job::spill_facts() {
+  if (!journal_dropped_ && options_.journal_fits &&
+      !options_.journal_fits(facts_.size() * kMaxFactBytes)) {
+    journal_dropped_ = true;
+    spilled_parts_ = 0;
+    pass_.journal_parts = 1;  // which is missing, so a node that resumes the pass scans again
+    ETCFS_CHECK(commit({meta::delete_scrub_journal(keys_)}));
+  }
+  if (journal_dropped_) facts_.clear();
   while (facts_.size() > kPartFacts) {
     ETCFS_CHECK(
         commit({meta::PutOp{meta::scrub_journal_key(keys_, pass_.journal_parts + spilled_parts_),

@@ -77,6 +77,7 @@ class Job {
   std::uint64_t spilled_parts_ = 0;  // since the last checkpoint
   rt::Pacer pacer_;
   std::function<Result<void>()> urgent_work_;
+  bool journal_dropped_ = false;  // for lack of room in etcd
   Revision newest_;
   Time ready_at_{}, commit_due_{}, checkpoint_due_;
 };

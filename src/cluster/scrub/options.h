@@ -1,6 +1,7 @@
 #pragma once
 
 #include <cstdint>
+#include <functional>
 
 #include "base/units.h"
 
@@ -15,6 +16,8 @@ struct Options {
   Nanos checkpoint_interval = std::chrono::seconds(2);
   // With checksums, the first scheduled pass after so long reads data; 0: none does.
   Nanos data_interval = std::chrono::days(30);
+  // Whether etcd has spare room for so many more bytes of the journal. Null means yes.
+  std::function<bool(std::uint64_t)> journal_fits;
 };
 
 }  // namespace etcfs::cluster::scrub

@@ -192,8 +192,11 @@ Result<void> Restore::claim() {
 Result<void> Restore::load(unsigned ordinal, const OnProgress& on_progress) {
   const Header& header = backup_.header;
   Time alive = rt::now();
+  // The last two batches may start long after the last put, if etcd had to compact before.
+  unsigned late_attempts = 0;
   const auto go_on = [&] {
-    return rt::now() < alive + 2 * timeout_ ? Result<void>() : Reason::kTimeout;
+    return rt::now() < alive + 2 * timeout_ || ++late_attempts <= 2 ? Result<void>()
+                                                                    : Reason::kTimeout;
   };
   // etcd keeps the epochs of a destroyed filesystem, and they never decrease.
   ETCFS_TRY(auto epochs, volume::Catalog(kv_, keys_, go_on).epochs());
@@ -205,6 +208,7 @@ Result<void> Restore::load(unsigned ordinal, const OnProgress& on_progress) {
   volume::BulkWriter writer(kv_, txn_ops, guards(), go_on);
   const RecordSink put = [&](std::string key, std::string value) {
     alive = rt::now();
+    late_attempts = 0;
     return writer.put(std::move(key), std::move(value));
   };
   for (const auto& [node, epoch] : epochs)
@@ -276,7 +280,7 @@ Result<meta::Super> Restore::run(const DeviceView& view, const OnProgress& on_pr
     case Reason::kMetadataFull:
       return Err(
           super.error(),
-          "etcd has no room for the filesystem: raise its quota and disarm the alarm NOSPACE");
+          "etcd has no room for the filesystem: raise its quota and disarm any alarm NOSPACE");
     case Reason::kCorrupt:
     case Reason::kIo:
       return Err(super.error(), "the backup file " + damage_text(super.error()));

@@ -3,9 +3,9 @@
 #include <algorithm>
 #include <sstream>
 
-#include "cluster/etcd_care.h"
 #include "ctl/doctor/checks.h"
 #include "ctl/output.h"
+#include "ctl/pacing/tool_kv.h"
 #include "input/values.h"
 
 namespace etcfs::ctl::doctor {
@@ -86,13 +86,12 @@ Check check_compaction(const Context& context) {
                  "and mount with --external-compaction.");
 }
 
-Check check_quota(const Common& common, const meta::Kv::Status& status) {
-  const std::uint64_t standard = cluster::EtcdCareOptions().quota_bytes;
-  const std::uint64_t configured =
-      input::parse_size(common.setting("etcd-quota")).value_or(standard);
-  const bool reported = status.quota_bytes > 0 && configured == standard;
+Check check_quota(const Context& context, const meta::Kv::Status& status) {
+  const cluster::EtcdCareOptions options = etcd_care_options(context.common);
   const std::uint64_t quota =
-      reported ? static_cast<std::uint64_t>(status.quota_bytes) : configured;
+      cluster::effective_quota(context.kv, status, options, context.deadline());
+  const bool reported =
+      options.use_reported_quota && (status.quota_bytes > 0 || quota != options.quota_bytes);
   const auto used = static_cast<std::uint64_t>(status.db_used_bytes);
   const auto file = static_cast<std::uint64_t>(status.db_bytes);
   const std::string detail =
@@ -110,7 +109,7 @@ Check check_quota(const Common& common, const meta::Kv::Status& status) {
 }
 
 void check_status(const Context& context, Checks& checks) {
-  const auto status = context.kv.status(context.deadline());
+  const auto status = cluster::database_status(context.kv, context.deadline());
   if (!status && status.error() == Reason::kAccess)
     return checks.push_back({"etcd-status", kWarning,
                              "this user may not read etcd's version, size and alarms",
@@ -120,7 +119,9 @@ void check_status(const Context& context, Checks& checks) {
   checks.push_back(verdict(
       "etcd-version", !cluster::known_bad_server(status->version), kWarning, status->version,
       "This version can return stale reads. Use 3.4.42, 3.5.28, 3.6.9 or later."));
-  checks.push_back(check_quota(context.common, *status));
+  checks.push_back(check_quota(context, *status));
+  if (status->revision == Revision{})
+    return checks.push_back({"etcd-alarms", kSkipped, "this user may not read them"});
   checks.push_back(verdict("etcd-alarms", status->alarms.empty(), kError,
                            status->alarms.empty() ? "none" : input::join_list(status->alarms),
                            "For NOSPACE run '" + context.common.command("rescue") +
@@ -154,8 +155,9 @@ void check_etcd(const Common& common, Checks& checks,
     checks.push_back(common.fs_name.empty() ? Check{"etcd-rights", kSkipped, "give --fs"}
                                             : check_rights(context));
     if (checks.back().level != kOk) return;
-    checks.push_back(check_extents(context, input::parse_size(context.common.setting("etcd-quota"))
-                                                .value_or(cluster::EtcdCareOptions().quota_bytes)));
+    checks.push_back(check_extents(
+        context, cluster::effective_quota(context.kv, {}, etcd_care_options(context.common),
+                                          context.deadline())));
     connected(context);
   });
   if (!reached)

@@ -41,7 +41,8 @@ Result<AttrReply> AttributeOps::setattr(const Caller& caller, Ino ino, const Set
   if (set.size && !open_for_writing) ETCFS_CHECK(d_.opener.refuse_running_program(ino));
   // During a truncate the kernel writes no mapped page back.
   if (set.mtime && !set.mtime->now && !set.size) d_.kernel.write_back_mappings(ino);
-  ETCFS_CHECK(d_.runner.run(Access::kChange, [&](Attempt& a) -> Result<void> {
+  const Access access = set.size ? Access::kDelete : Access::kRewrite;
+  ETCFS_CHECK(d_.runner.run(access, [&](Attempt& a) -> Result<void> {
     if (set.size) a.note_truncate();
     ETCFS_TRY(InodeRef inode, AttributeBody::lock_to_set(a, caller, ino, set, open_for_writing));
     frees = quota.frees();

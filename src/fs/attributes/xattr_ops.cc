@@ -39,7 +39,8 @@ Result<std::string> XattrOps::listxattr(const Caller& caller, Ino ino) {
 
 Result<void> XattrOps::change(const Caller& caller, Ino ino, const XattrChange& change) {
   ETCFS_CHECK(d_.body.prepare_xattr(change));
-  ETCFS_TRY(const StepNo done, d_.runner.run_freeing([&](Attempt& a) -> Result<StepNo> {
+  const Access access = change.value ? Access::kRewrite : Access::kDelete;
+  ETCFS_TRY(const StepNo done, d_.runner.run_freeing(access, [&](Attempt& a) -> Result<StepNo> {
     ETCFS_TRY(const StepNo step, d_.body.change_xattr(a, caller, ino, change));
     if (step != StepNo{}) d_.reply_cache.record(caller, ino);
     // A mount made without ACL support would keep the old mode.

@@ -84,7 +84,6 @@ Result<void> AttributeBody::check_xattr_name(std::string_view name) {
 Result<void> AttributeBody::prepare_xattr(const XattrChange& change) {
   ETCFS_CHECK(check_xattr_name(change.name));
   if (!change.value) return {};
-  d_.limits.settle();
   if (!is_acl_name(change.name)) return {};
   ETCFS_TRY(const Acl acl, Acl::decode(*change.value));
   return is_stored(change.name, acl) ? d_.limits.require_feature(meta::kFeatureAcl)

@@ -32,7 +32,7 @@ Result<OpenReply> HandleOps::open_here(const Caller& caller, Ino ino, int open_f
   for (bool may_prefetch = !truncate;;) {
     const int remaining = truncate ? open_flags : open_flags & ~O_TRUNC;
     ETCFS_TRY(const InodeRef target,
-              d_.runner.run(truncate ? Access::kChange : Access::kRead, [&](Attempt& a) {
+              d_.runner.run(truncate ? Access::kDelete : Access::kRead, [&](Attempt& a) {
                 return a.inode(ino, d_.kernel.lock_to_open(ino, remaining));
               }));
     if (target->is_dir()) return Reason::kIsDirectory;

@@ -43,7 +43,7 @@ class Mover {
     OperationRunner& runner;
     MoverOptions options;
     std::function<bool()> read_only;
-    std::function<double()> etcd_fill = [] { return 0.0; };  // see FileHost
+    std::function<double()> etcd_fill;  // see FileHost
   };
   explicit Mover(const Deps& deps) : d_(deps) {}
   void run();  // the fiber that works in the background, until the filesystem stops

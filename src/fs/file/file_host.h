@@ -17,8 +17,10 @@ class FileHost {
 
   virtual Time lease_end() const = 0;  // until then, no other node can have fenced this one
   bool lease_expired() const { return rt::now() >= lease_end(); }
-  virtual bool is_open(Ino ino) const = 0;    // on this node
-  virtual bool metadata_is_full() const = 0;  // then no write may need another record
+  virtual bool is_open(Ino ino) const = 0;        // on this node
+  virtual bool metadata_is_full() const = 0;      // then no write may need another record
+  virtual double etcd_fill() const { return 0; }  // the part of the quota that live records take
+  virtual std::uint64_t etcd_writeback_bytes() const { return UINT64_MAX; }  // for all dirty data
   // Fails once the volume is becoming read-only, which waits for the writes in progress.
   virtual Result<void> may_change(VolumeId) const { return {}; }
   // Keeps the file's lock on this node during background writeback. Fails while the lock is being

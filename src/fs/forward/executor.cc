@@ -341,9 +341,8 @@ Reply Executor::finish_change(StepNo step, Reply reply) {
 }
 
 Result<Reply> Executor::create() {
-  d_.limits.settle();
   Reply reply;
-  ETCFS_TRY(const StepNo step, d_.runner.run(Access::kChange, [&](Attempt& a) -> Result<StepNo> {
+  ETCFS_TRY(const StepNo step, d_.runner.run(Access::kCreate, [&](Attempt& a) -> Result<StepNo> {
     ETCFS_TRY(FamilyState* const dir, begin_change(a));
     if (!dir->allocates_here() || dir->numbers.next() > kMaxIndex) return kNeedsLock;
     const NewInode what{.mode = (request_.mode & 07777) | S_IFREG};
@@ -358,13 +357,13 @@ Result<Reply> Executor::create() {
 }
 
 Result<Reply> Executor::unlink() {
-  ETCFS_CHECK(d_.limits.pace_deletion());
-  ETCFS_TRY(const StepNo step, d_.runner.run_freeing([&](Attempt& a) -> Result<StepNo> {
-    ETCFS_TRY(const FamilyState* dir, begin_change(a));
-    ETCFS_CHECK(prepare_removal(a, *dir, request_.name));
-    ETCFS_TRY(const StepNo unlinked, d_.entries.unlink(a, who_, {request_.ino, request_.name}));
-    return note_changed(unlinked);
-  }));
+  ETCFS_TRY(
+      const StepNo step, d_.runner.run_freeing(Access::kDelete, [&](Attempt& a) -> Result<StepNo> {
+        ETCFS_TRY(const FamilyState* dir, begin_change(a));
+        ETCFS_CHECK(prepare_removal(a, *dir, request_.name));
+        ETCFS_TRY(const StepNo unlinked, d_.entries.unlink(a, who_, {request_.ino, request_.name}));
+        return note_changed(unlinked);
+      }));
   return finish_change(step);
 }
 
@@ -374,15 +373,16 @@ Result<Reply> Executor::rename() {
                             {request_.ino, request_.new_name},
                             request_.no_replace ? RenameMode::kNoReplace : RenameMode::kReplace};
   NameBarrier barrier(d_.barriers);
-  ETCFS_TRY(const StepNo step, d_.runner.run_freeing([&](Attempt& a) -> Result<StepNo> {
-    ETCFS_TRY(const FamilyState* dir, begin_change(a));
-    ETCFS_CHECK(prepare_removal(a, *dir, asked.from.name));
-    const Result<void> target = prepare_removal(a, *dir, asked.to.name);
-    if (!target && target.error() != Reason::kNotFound) return target.error();
-    ETCFS_TRY(const Renamed renamed, d_.renames.rename(a, who_, asked, barrier));
-    // Two names of one file: nothing has changed, but the reply shows both.
-    return std::max(note_changed(renamed.step), dir->dir()->stored_by());
-  }));
+  ETCFS_TRY(const StepNo step,
+            d_.runner.run_freeing(Access::kRewrite, [&](Attempt& a) -> Result<StepNo> {
+              ETCFS_TRY(const FamilyState* dir, begin_change(a));
+              ETCFS_CHECK(prepare_removal(a, *dir, asked.from.name));
+              const Result<void> target = prepare_removal(a, *dir, asked.to.name);
+              if (!target && target.error() != Reason::kNotFound) return target.error();
+              ETCFS_TRY(const Renamed renamed, d_.renames.rename(a, who_, asked, barrier));
+              // Two names of one file: nothing has changed, but the reply shows both.
+              return std::max(note_changed(renamed.step), dir->dir()->stored_by());
+            }));
   return finish_change(step);
 }
 

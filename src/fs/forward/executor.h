@@ -28,7 +28,6 @@ class Executor {
     const cluster::LockService& locks;
     FileIo& io;
     const LeaseMonitor& lease;
-    const StoreLimits& limits;
     MetadataCache& cache;
     OpenFileTable& opens;
     OpenReferences& open_refs;

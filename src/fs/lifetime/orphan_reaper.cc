@@ -93,8 +93,7 @@ Result<void> OrphanReaper::reap(Ino ino) {
   const bool asked = unused_by_senders_.erase(ino) > 0;
   const bool foreign = d_.cache.file_lock(ino) == LockMode::kNone || d_.cache.borrows(ino.family());
   if (foreign && d_.pass_on(ino)) return {};
-  ETCFS_CHECK(d_.limits.pace_deletion());
-  ETCFS_CHECK(d_.stream.wait_room());
+  ETCFS_CHECK(d_.stream.wait_room(meta::Work::kDeletion));
   for (bool refreshed = false;;) {
     Attempt a(d_.attempts);
     a.see_forwarded_changes();

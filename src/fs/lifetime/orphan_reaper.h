@@ -33,7 +33,6 @@ class OrphanReaper {
     meta::CommitStream& stream;
     block::Space& space;
     const RecordStore& store;
-    const StoreLimits& limits;
     Lifecycle& lifecycle;
     const LeaseMonitor& lease;
     MetadataCache& cache;

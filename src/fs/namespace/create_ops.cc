@@ -58,9 +58,8 @@ Result<Created> CreateOps::tmpfile(const Caller& caller, Ino parent, std::uint32
 
 Result<Entry> CreateOps::create_entry(const Caller& caller, Ino parent, std::string_view name,
                                       const NewInode& what) {
-  d_.limits.settle();
   Entry entry;
-  ETCFS_TRY(const StepNo step, d_.runner.run(Access::kChange, [&](Attempt& a) -> Result<StepNo> {
+  ETCFS_TRY(const StepNo step, d_.runner.run(Access::kCreate, [&](Attempt& a) -> Result<StepNo> {
     ETCFS_TRY(const NamedInode made, d_.body.create(a, caller, {parent, name}, what));
     d_.reply_cache.record(caller, made.inode->ino);
     entry = d_.kernel.reply_entry(*made.dir, *made.entry, made.inode);
@@ -71,11 +70,10 @@ Result<Entry> CreateOps::create_entry(const Caller& caller, Ino parent, std::str
 
 Result<Created> CreateOps::create_and_open(const Caller& caller, Ino parent, std::string_view name,
                                            std::uint32_t mode, int open_flags) {
-  d_.limits.settle();
   OpenReply open;
   Entry reply;
   const NewInode what{.mode = (mode & 07777) | S_IFREG};
-  ETCFS_TRY(const StepNo step, d_.runner.run(Access::kChange, [&](Attempt& a) -> Result<StepNo> {
+  ETCFS_TRY(const StepNo step, d_.runner.run(Access::kCreate, [&](Attempt& a) -> Result<StepNo> {
     ETCFS_TRY(const NamedInode made, d_.body.create(a, caller, {parent, name}, what));
     open = d_.opener.open(made.inode->ino, open_flags, false);
     d_.reply_cache.record(caller, made.inode->ino, open.handle);
@@ -102,7 +100,7 @@ Result<Created> CreateOps::open_existing(const Caller& caller, Ino parent, std::
   } close{d_.opener, opened};
   for (;;) {
     std::optional<Ino> to_truncate;
-    auto made = d_.runner.run(Access::kChange, [&](Attempt& a) -> Result<Created> {
+    auto made = d_.runner.run(Access::kCreate, [&](Attempt& a) -> Result<Created> {
       ETCFS_TRY(const NamedInode found, EntryBody::find_regular(a, {parent, name}));
       if (opened && opened->first != found.entry->ino) {
         (void)d_.opener.close(opened->second.handle);

@@ -16,7 +16,6 @@ class CreateOps {
   struct Deps {
     KernelCoherence& kernel;
     EntryBody& body;
-    const StoreLimits& limits;
     ReplyCache& reply_cache;
     OperationRunner& runner;
     FileOpener& opener;

@@ -6,10 +6,9 @@ Result<Entry> LinkOps::link(const Caller& caller, Ino ino, Ino new_parent,
                             std::string_view new_name) {
   ETCFS_CHECK(check_name(new_name));
   if (ino.is_directory()) return Reason::kPermission;
-  d_.limits.settle();
   NameBarrier barrier(d_.barriers);
   Entry entry;
-  ETCFS_TRY(const StepNo step, d_.runner.run(Access::kChange, [&](Attempt& a) -> Result<StepNo> {
+  ETCFS_TRY(const StepNo step, d_.runner.run(Access::kCreate, [&](Attempt& a) -> Result<StepNo> {
     ETCFS_TRY(const NamedInode linked, d_.body.link(a, ino, {new_parent, new_name}, barrier));
     d_.reply_cache.record(caller, ino);
     entry = d_.kernel.reply_entry(*linked.dir, *linked.entry, linked.inode);
@@ -35,8 +34,7 @@ Result<void> LinkOps::rmdir(const Caller& caller, Ino parent, std::string_view n
 
 Result<void> LinkOps::remove(Removal removal, const Caller& caller, Place place) {
   ETCFS_CHECK(check_name(place.name));
-  ETCFS_CHECK(d_.limits.pace_deletion());
-  ETCFS_TRY(const StepNo step, d_.runner.run_freeing([&](Attempt& a) {
+  ETCFS_TRY(const StepNo step, d_.runner.run_freeing(Access::kDelete, [&](Attempt& a) {
     const Result<StepNo> removed = (d_.body.*removal)(a, caller, place);
     if (removed) d_.reply_cache.record(caller, place.parent);
     return removed;
@@ -58,14 +56,15 @@ Result<void> LinkOps::rename_here(const Caller& caller, KernelCoherence::Rename&
                                   const RenameRequest& asked) {
   NameBarrier barrier(d_.barriers);
   for (;;) {
-    const Result<StepNo> step = d_.runner.run_freeing([&](Attempt& a) -> Result<StepNo> {
-      ETCFS_CHECK(request.admit());
-      ETCFS_TRY(const Renamed renamed, d_.renames.rename(a, caller, asked, barrier));
-      d_.reply_cache.record(caller, asked.to.parent);
-      for (const Renamed::Move& move : renamed.moves)
-        request.note_moved(*move.dir, move.name, move.source);
-      return renamed.step;
-    });
+    const Result<StepNo> step =
+        d_.runner.run_freeing(Access::kRewrite, [&](Attempt& a) -> Result<StepNo> {
+          ETCFS_CHECK(request.admit());
+          ETCFS_TRY(const Renamed renamed, d_.renames.rename(a, caller, asked, barrier));
+          d_.reply_cache.record(caller, asked.to.parent);
+          for (const Renamed::Move& move : renamed.moves)
+            request.note_moved(*move.dir, move.name, move.source);
+          return renamed.step;
+        });
     if (step) {
       request.finish();
       return d_.runner.finish(asked.from.parent, *step);

@@ -18,7 +18,6 @@ class LinkOps {
     KernelCoherence& kernel;
     EntryBody& body;
     RenameBody& renames;
-    const StoreLimits& limits;
     ReplyCache& reply_cache;
     OperationRunner& runner;
     const NameBarrier::Deps& barriers;

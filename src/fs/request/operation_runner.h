@@ -19,9 +19,18 @@ namespace etcfs::fs {
 
 enum class Access {
   kRead,
-  kChange,    // first waits for room in the commit stream
+  kChange,    // first waits for room in the commit stream and in etcd
+  kCreate,    // likewise, as another kind of meta::Work
+  kRewrite,   // likewise
+  kDelete,    // likewise
   kWriteback  // of mapped pages, which must also be accepted without a valid lease
 };
+
+inline meta::Work work_of(Access change) {
+  if (change == Access::kCreate) return meta::Work::kCreation;
+  if (change == Access::kRewrite) return meta::Work::kRewrite;
+  return change == Access::kDelete ? meta::Work::kDeletion : meta::Work::kOverwrite;
+}
 
 class OperationRunner {
  public:
@@ -43,7 +52,8 @@ class OperationRunner {
     if (!pass) return Reason::kShutdown;
     operations_++;
     const Time begin = rt::now();
-    if (access == Access::kChange) ETCFS_CHECK(d_.stream.wait_room());
+    if (access != Access::kRead && access != Access::kWriteback)
+      ETCFS_CHECK(d_.stream.wait_room(work_of(access)));
     for (Attempt::Progress progress;;) {
       if (access != Access::kWriteback && !d_.lease.valid()) ETCFS_CHECK(d_.lease.wait());
       if (rt::cancelled()) return Reason::kInterrupted;
@@ -66,9 +76,9 @@ class OperationRunner {
   // For a change that may free quota, and whose reply has no timeouts. No node lacks that quota
   // once this returns.
   template <class Body>
-  auto run_freeing(Body&& body) {
+  auto run_freeing(Access access, Body&& body) {
     std::uint64_t mark = 0;
-    auto result = run(Access::kChange, [&](Attempt& a) {
+    auto result = run(access, [&](Attempt& a) {
       mark = quota().frees();
       return body(a);
     });

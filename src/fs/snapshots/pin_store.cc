@@ -113,7 +113,7 @@ Result<std::set<ArenaNo>> PinStore::add(const StoredJob& intent, VolumeId lineag
   std::set<ArenaNo> changed;
   volume::BulkWriter writer(d_.kv, d_.stream.limits().txn_ops,
                             {d_.guard.compare(), unchanged(keys_.intent(), intent.modified)},
-                            [this] { return d_.reader.may_wait(); });
+                            [this] { return d_.limits.pace(meta::Work::kRewrite); });
   for (std::size_t n = 0; n < records.size(); ++n) {
     const auto key = keys_.parse(records[n].key);
     if (key && !(previous_is_known && previous[n].value.empty())) changed.insert(key->arena);
@@ -152,7 +152,7 @@ Result<PinStore::Place> PinStore::find_place(SnapshotId id, std::optional<Volume
 // The compare of the intent is there because the new snapshot may borrow the blocks.
 Result<void> PinStore::commit(const StoredJob& job, Place& place, std::vector<meta::KvOp> changes,
                               bool leave) const {
-  ETCFS_CHECK(d_.limits.pace_background_deletion(1));
+  ETCFS_CHECK(d_.limits.pace(meta::Work::kDeletion));
   meta::Txn txn{
       .compares = {unchanged(keys_.intent(), {}), unchanged(d_.board.key(job), job.modified)},
       .success = std::move(changes)};

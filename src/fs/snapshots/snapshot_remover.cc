@@ -158,7 +158,7 @@ Result<void> SnapshotRemover::free_manifest(SnapshotId id, bool has_token) const
     if (ranges.empty()) return Reason::kCorrupt;
     if (std::exchange(has_token, false)) ETCFS_CHECK(erase_token(ranges.front().block));
     while (!ranges.empty()) {
-      ETCFS_CHECK(d_.limits.pace_background_deletion(kPiecesPerStep));
+      ETCFS_CHECK(d_.limits.pace(meta::Work::kDeletion));
       ETCFS_CHECK(d_.stream.wait_room());
       meta::Step step;
       d_.space.release(step, take_step(ranges));

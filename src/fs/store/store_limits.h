@@ -22,37 +22,22 @@ class StoreLimits {
 
   // If true, operations that add records fail with kMetadataFull.
   bool full() const { return d_.etcd && d_.etcd->full(); }
-  std::uint64_t available_bytes() const {
-    return d_.etcd ? d_.etcd->available_bytes() : UINT64_MAX;
-  }
   std::uint64_t etcd_quota() const {
     return d_.etcd ? d_.etcd->quota_bytes() : cluster::EtcdCareOptions().quota_bytes;
   }
-  // Blocks while a running compaction may still change full().
-  void settle() const {
-    if (d_.etcd) d_.etcd->settle();
-  }
-  // A deletion adds to etcd's history. These block while that must be compacted first. Deletions
-  // that a user waits for pause only when etcd is full; those of a job pause before it is.
-  Result<void> pace_deletion() const { return pace(1, cluster::EtcdCare::Deleter::kUser); }
-  Result<void> pace_background_deletion(std::uint64_t records) const {
-    return pace(records, cluster::EtcdCare::Deleter::kJob);
-  }
-  bool paces_deletion() const { return d_.etcd && d_.etcd->paces_deletion(); }
+  double etcd_fill() const;               // the part of the quota that live records take
+  std::uint64_t writeback_bytes() const;  // that dirty data may need in etcd
+  // Blocks until etcd has room for work outside the commit stream, or fails with kMetadataFull.
+  Result<void> pace(meta::Work work) const;
+  bool paces_deletion() const;
+  // kMetadataFull unless so many bytes of new records fit. May block for a compaction.
+  Result<void> require_room(std::uint64_t bytes) const;
   // kNotSupported unless the filesystem has this bit of meta/schema/features.h. Blocks.
   Result<void> require_feature(std::uint64_t feature);
   // As of the mount or the last require_feature(), so it may miss an upgrade.
   std::uint64_t known_features() const { return features_; }
 
  private:
-  Result<void> pace(std::uint64_t records, cluster::EtcdCare::Deleter deleter) const {
-    while (d_.etcd && !d_.etcd->admit_deletion(records, deleter)) {
-      ETCFS_CHECK(d_.reader.may_wait());
-      rt::sleep_for(50ms);
-    }
-    return {};
-  }
-
   const Deps d_;
   std::uint64_t features_ = d_.features;
 };

@@ -16,6 +16,7 @@ Result<void> LockBudget::admit(Ino ino, const LockRequest& request) {
   if (!counts_inherited_) find_inherited_volumes();
   const std::int64_t more = d_.advisory.added_locks(ino, request);
   if (more <= 0) return {};
+  if (d_.limits.etcd_fill() >= meta::kReserveFill) return Reason::kNoLocks;
   const Time deadline = rt::now() + VolumeUsage::kTimeout;
   const VolumeId volume = volume_of(ino, deadline);
   if (credit_[volume] < more) {

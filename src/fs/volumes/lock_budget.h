@@ -10,6 +10,7 @@
 #include "fs/advisory/advisory.h"
 #include "fs/mount/mount_status.h"
 #include "fs/snapshots/snapshot_views.h"
+#include "fs/store/store_limits.h"
 #include "fs/volumes/volume_usage.h"
 
 namespace etcfs::fs {
@@ -25,6 +26,7 @@ class LockBudget {
     SnapshotViews& views;
     VolumeUsage& usage;
     const MountStatus& status;
+    const StoreLimits& limits;
   };
   explicit LockBudget(const Deps& deps) : d_(deps) {}
 

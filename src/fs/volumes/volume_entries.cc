@@ -61,7 +61,7 @@ Result<void> VolumeEntries::remove(VolumeId id, const meta::Volume& volume,
     txn.commit();
     return d_.kernel.entry_changed(*dir, volume.name);
   };
-  ETCFS_TRY(const Time cached_until, d_.runner.run(Access::kChange, body));
+  ETCFS_TRY(const Time cached_until, d_.runner.run(Access::kDelete, body));
   return finish(volume, cached_until);
 }
 

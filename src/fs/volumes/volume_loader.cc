@@ -121,12 +121,12 @@ class VolumeLoader::Load {
       if (!replacement_) info_.record.limit = requested_limit(request_, origin_.limit);
       families_ = origin_.families;
       ETCFS_CHECK(check_limit(origin_.usage));  // the metadata is counted during the copy
-      return check_room(static_cast<std::uint64_t>(origin_.usage.inodes));
+      return check_room(static_cast<std::uint64_t>(origin_.usage.inodes), origin_.manifest_bytes);
     }
     staged_.emplace(d_.staging, request_.data_file, request_.manifest_file);
     ETCFS_TRY(manifest_, staged_->open());
     families_ = manifest_->families().size();
-    return check_room(manifest_->table().records() / 2);
+    return check_room(manifest_->table().records() / 2, 0);
   }
 
   // The clone/ key keeps the manifest, even if the snapshot is removed now.
@@ -174,12 +174,17 @@ class VolumeLoader::Load {
     return {};
   }
 
-  Result<void> check_room(std::uint64_t inodes) {
-    if (inodes <= d_.limits.available_bytes() / kEtcdBytesPerInode) return {};
+  // Extents and attributes take about half as much again in etcd as in the manifest.
+  Result<void> check_room(std::uint64_t inodes, std::uint64_t manifest_bytes) {
+    const std::uint64_t bytes = std::max(inodes * kEtcdBytesPerInode, manifest_bytes / 2 * 3);
+    ETCFS_CHECK(task_.wait_for("etcd to compact its history"));
+    const Result<void> room = d_.limits.require_room(bytes);
+    if (room) return task_.report("starting");
+    if (room.error() != Reason::kMetadataFull) return room;
     return Err(Reason::kMetadataFull,
-               fmt::format("etcd has no room for the records of {} more files; delete "
-                           "files, or raise etcd's quota",
-                           inodes));
+               fmt::format("etcd has no room for the records of {} more files, about {} bytes; "
+                           "delete files, or raise etcd's quota",
+                           inodes, bytes));
   }
 
   Result<void> reserve() {
@@ -213,7 +218,6 @@ class VolumeLoader::Load {
   Result<void> put(std::string key, std::string value) {
     if (++records_ % kRecordsPerYield == 0) {
       ETCFS_CHECK(task_.report("writing records", records_, manifest_->table().records()));
-      if (d_.limits.full()) return Reason::kMetadataFull;
       rt::yield_to_all();
     }
     return writer_->put(std::move(key), std::move(value));
@@ -298,7 +302,7 @@ class VolumeLoader::Load {
     writer_.emplace(d_.kv, d_.stream.limits().txn_ops,
                     std::vector{d_.guard.compare(),
                                 unchanged(keys_.job(JobKind::kLoad, info_.id), reserved_.revision)},
-                    [this] { return d_.reader.may_wait(); });
+                    [this] { return d_.limits.pace(meta::Work::kCreation); });
     if (manifest_) {
       ETCFS_CHECK(
           manifest_->for_each_entry([this](const auto& entry) { return copy_entry(entry); }));
@@ -348,8 +352,7 @@ class VolumeLoader::Load {
 Result<meta::VolumeInfo> VolumeLoader::load(const meta::ControlRequest& request, Task& task,
                                             const Replacement* replacement) const {
   ETCFS_CHECK(task.wait_for("etcd to compact its history"));
-  d_.limits.settle();
-  if (d_.limits.full()) return Reason::kMetadataFull;
+  ETCFS_CHECK(d_.limits.pace(meta::Work::kCreation));
   ETCFS_CHECK(task.report("starting"));
   return Load(d_, request, task, replacement).run();
 }
@@ -365,7 +368,7 @@ Result<void> VolumeLoader::purge(const StoredJob& job) const {
       ETCFS_TRY(const meta::RangeReply page, d_.catalog.read(pages.request()));
       pages.advance(page);
       if (page.kvs.empty()) continue;
-      ETCFS_CHECK(d_.limits.pace_background_deletion(page.kvs.size()));
+      ETCFS_CHECK(d_.limits.pace(meta::Work::kDeletion));
       ETCFS_CHECK(d_.board.commit(
           job, {.success = {meta::DeleteOp{page.kvs.front().key, page.kvs.back().key + '\0'}}}));
     }

@@ -154,7 +154,7 @@ Result<void> VolumeRemover::remove(const meta::ControlRequest& request, Task& ta
 }
 
 // Inode flags and sticky bits do not protect the files of a removed volume.
-Result<std::int64_t> VolumeRemover::delete_next(Attempt& a, std::vector<Ino>& path) const {
+Result<void> VolumeRemover::delete_next(Attempt& a, std::vector<Ino>& path) const {
   ETCFS_TRY(FamilyState* const dir, lock_whole(a, path.back()));
   Transaction txn(d_.store);
   if (!dir->dir() || dir->names.entries().empty()) {
@@ -163,7 +163,7 @@ Result<std::int64_t> VolumeRemover::delete_next(Attempt& a, std::vector<Ino>& pa
       txn.commit();
     }
     path.pop_back();
-    return 0;
+    return {};
   }
   const auto [name, entry] = *dir->names.entries().begin();
   FamilyState* child = nullptr;
@@ -176,25 +176,20 @@ Result<std::int64_t> VolumeRemover::delete_next(Attempt& a, std::vector<Ino>& pa
   if (usable && child && !child->names.entries().empty()) {
     path.push_back(entry.ino);
     if (path.size() > kMaxDepth) return Reason::kCorrupt;
-    return 0;
+    return {};
   }
   txn.erase_entry(*dir, name);
   if (usable && child) d_.deleter.delete_directory(*child, txn);
   if (usable && !child) d_.reaper.drop_link(inode, wall_now(), txn);
   if (child) txn.edit(*dir->dir()).nlink--;
   txn.commit();
-  const meta::Inode& stored = child ? dir->dir()->rec() : inode->rec();
-  if (stored.nlink == 0) return 0;
-  return meta::inode_metadata(stored) + meta::extent_usage(stored.extents).metadata;
+  return {};
 }
 
 Result<void> VolumeRemover::delete_tree(VolumeId id) const {
   std::vector<Ino> path{Ino(id, 0)};
-  std::int64_t stored = 0;
   for (std::uint64_t steps = 1; !path.empty(); ++steps) {
-    ETCFS_CHECK(d_.limits.pace_background_deletion(1 + static_cast<std::uint64_t>(stored) / kKiB));
-    ETCFS_TRY(stored,
-              d_.runner.run(Access::kChange, [&](Attempt& a) { return delete_next(a, path); }));
+    ETCFS_CHECK(d_.runner.run(Access::kDelete, [&](Attempt& a) { return delete_next(a, path); }));
     if (steps % kStepsPerYield == 0) rt::yield_to_all();
     if (steps % kStepsPerCommit == 0) ETCFS_CHECK(d_.stream.sync());
   }

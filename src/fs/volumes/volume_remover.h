@@ -51,9 +51,8 @@ class VolumeRemover {
                             Task& task) const;
   Result<std::vector<meta::SnapshotInfo>> remove_snapshots(VolumeId id, VolumeId lineage,
                                                            Task& task) const;
-  // Deletes one inode at or below the last directory of `path`, or changes the path. Returns the
-  // size of the inode record that it has stored again, if any.
-  Result<std::int64_t> delete_next(Attempt& a, std::vector<Ino>& path) const;
+  // Deletes one inode at or below the last directory of `path`, or changes the path.
+  Result<void> delete_next(Attempt& a, std::vector<Ino>& path) const;
   Result<void> delete_tree(VolumeId id) const;
 
   const Deps d_;

@@ -82,6 +82,7 @@ class Connection {
   grpc::CompletionQueue* queue() { return &queue_; }
   const EtcdOptions& options() const { return options_; }
 
+  const TlsFiles& tls_files() const { return credentials_.tls_files(); }
   std::size_t current() const { return current_; }
   Endpoint& endpoint(std::size_t index) { return *endpoints_[index]; }
   // Blocks until current() is connected to a member of the pinned cluster. Every call must follow

@@ -11,6 +11,7 @@
 #include "meta/etcd/connection.h"
 #include "meta/etcd/keep_alive.h"
 #include "meta/etcd/messages.h"
+#include "meta/etcd/metrics_page.h"
 #include "meta/etcd/watch_mux.h"
 
 namespace etcfs::meta {
@@ -192,6 +193,11 @@ class EtcdKv final : public Kv {
     return out;
   }
 
+  Result<Status> status_from_metrics(Time deadline) override {
+    return metrics_.read(connection_.endpoint(connection_.current()).server,
+                         connection_.tls_files(), deadline);
+  }
+
  private:
   static Status unpack_status(pb::StatusResponse& reply) {
     Status out;
@@ -199,6 +205,7 @@ class EtcdKv final : public Kv {
     out.db_bytes = reply.dbsize();
     out.db_used_bytes = reply.dbsizeinuse();
     out.quota_bytes = reply.dbsizequota();
+    out.member = reply.header().member_id();
     out.revision = Revision{reply.header().revision()};
     for (const std::string& error : reply.errors()) {
       bool known = false;
@@ -215,6 +222,7 @@ class EtcdKv final : public Kv {
 
   Connection connection_;
   etcd::WatchMux watches_;
+  etcd::MetricsPage metrics_;
 };
 
 // --- connect ---

@@ -25,6 +25,7 @@ struct Deleter {
 using Bio = std::unique_ptr<BIO, Deleter<BIO_free>>;
 using Certificate = std::unique_ptr<X509, Deleter<X509_free>>;
 using Context = std::unique_ptr<SSL_CTX, Deleter<SSL_CTX_free>>;
+using Session = std::unique_ptr<SSL, Deleter<SSL_free>>;
 using Key = std::unique_ptr<EVP_PKEY, Deleter<EVP_PKEY_free>>;
 
 // --- The local files
@@ -167,21 +168,29 @@ int note_certificate_request(SSL* /*ssl*/, void* handshake) {
   return 1;
 }
 
-Handshake shake_hands(SSL_CTX* context, const input::Endpoint& endpoint,
-                      Clock::time_point deadline) {
-  constexpr std::array<unsigned char, 3> kProtocols{2, 'h', '2'};
-  Handshake result;
-  const std::unique_ptr<SSL, Deleter<SSL_free>> owner(SSL_new(context));
-  SSL* const ssl = owner.get();
-  if (ssl == nullptr) return result;
+// It verifies the server's certificate and name.
+Session new_session(SSL_CTX* context, const input::Endpoint& endpoint) {
+  Session session(SSL_new(context));
+  SSL* const ssl = session.get();
+  if (ssl == nullptr) return session;
   SSL_set_bio(ssl, BIO_new(BIO_s_mem()), BIO_new(BIO_s_mem()));
   SSL_set_verify(ssl, SSL_VERIFY_PEER, nullptr);
-  SSL_set_alpn_protos(ssl, kProtocols.data(), kProtocols.size());
-  SSL_set_cert_cb(ssl, note_certificate_request, &result);
   if (X509_VERIFY_PARAM_set1_ip_asc(SSL_get0_param(ssl), endpoint.host.c_str()) != 1) {
     SSL_set1_host(ssl, endpoint.host.c_str());
     SSL_set_tlsext_host_name(ssl, endpoint.host.c_str());
   }
+  return session;
+}
+
+Handshake shake_hands(SSL_CTX* context, const input::Endpoint& endpoint,
+                      Clock::time_point deadline) {
+  constexpr std::array<unsigned char, 3> kProtocols{2, 'h', '2'};
+  Handshake result;
+  const Session owner = new_session(context, endpoint);
+  SSL* const ssl = owner.get();
+  if (ssl == nullptr) return result;
+  SSL_set_alpn_protos(ssl, kProtocols.data(), kProtocols.size());
+  SSL_set_cert_cb(ssl, note_certificate_request, &result);
   ERR_clear_error();
   const Socket socket(endpoint, deadline);
   // In TLS 1.3 the server rejects a client's certificate only after the handshake.
@@ -247,6 +256,38 @@ Diagnosis diagnose_tls(const std::vector<input::Endpoint>& endpoints, const TlsF
     }
   }
   return diagnosis;
+}
+
+// With HTTP/1.0 the body is not chunked, and ends with the connection.
+std::string http_get(const input::Endpoint& endpoint, const TlsFiles& files,
+                     const std::string& path, Nanos limit) {
+  constexpr std::size_t kMaxResponseBytes = 8 * kMiB;
+  const std::string request =
+      "GET " + path + " HTTP/1.0\r\nHost: " + endpoint.authority() + "\r\n\r\n";
+  const Socket socket(endpoint, Clock::now() + limit);
+  std::string response;
+  if (!endpoint.tls) {
+    for (std::string part = socket.exchange(request);
+         !part.empty() && response.size() < kMaxResponseBytes; part = socket.exchange({}))
+      response += part;
+    return response;
+  }
+  const Context context(SSL_CTX_new(TLS_client_method()));
+  if (!context || !load_authorities(context.get(), files.ca).empty() ||
+      !load_identity(context.get(), files).empty())
+    return {};
+  ERR_clear_error();
+  const Session session = new_session(context.get(), endpoint);
+  SSL* const ssl = session.get();
+  if (ssl == nullptr || !complete(ssl, socket, [&] { return SSL_connect(ssl); }) ||
+      SSL_write(ssl, request.data(), static_cast<int>(request.size())) <= 0)
+    return {};
+  std::array<char, 4096> part{};
+  std::size_t got = 0;
+  while (response.size() < kMaxResponseBytes &&
+         complete(ssl, socket, [&] { return SSL_read_ex(ssl, part.data(), part.size(), &got); }))
+    response.append(part.data(), got);
+  return response;
 }
 
 }  // namespace etcfs::meta::etcd

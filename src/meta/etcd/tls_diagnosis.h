@@ -1,6 +1,5 @@
-// Finds out why gRPC cannot connect to etcd. gRPC reports most TLS failures as a closed socket, so
-// this module repeats the handshake with OpenSSL, which names the cause. No request or password is
-// sent.
+// Connections to etcd without gRPC. gRPC reports most TLS failures as a closed socket, so the
+// diagnosis repeats the handshake with OpenSSL, which names the cause. No password is sent.
 #pragma once
 
 #include <string>
@@ -27,5 +26,9 @@ struct Diagnosis {
 // the time to resolve names. Silent endpoints take two seconds of it at most.
 Diagnosis diagnose_tls(const std::vector<input::Endpoint>& endpoints, const TlsFiles& files,
                        Nanos limit);
+
+// Returns what arrives of the response within `limit`, with its header. Blocks the whole thread.
+std::string http_get(const input::Endpoint& endpoint, const TlsFiles& files,
+                     const std::string& path, Nanos limit);
 
 }  // namespace etcfs::meta::etcd

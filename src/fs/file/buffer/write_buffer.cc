@@ -104,6 +104,14 @@ void WriteBuffer::count_added(BufferedData& data, std::uint64_t blocks) {
   if (!was_half_full && half_full()) work_.notify_all();
 }
 
+void WriteBuffer::expect_commit(std::uint64_t bytes, std::uint64_t limit_bytes) {
+  constexpr std::uint64_t kLeastLimitBytes = 8 * kKiB;
+  const bool was_half_full = half_full();
+  commit_bytes_ += bytes;
+  commit_limit_bytes_ = std::max(limit_bytes, kLeastLimitBytes);
+  if (!was_half_full && half_full()) work_.notify_all();
+}
+
 void WriteBuffer::set_fresh(InodeState& inode, Segment& segment, std::uint32_t blocks) {
   const std::int64_t change = std::int64_t{blocks} - std::exchange(segment.fresh, blocks);
   inode.data->buffered.fresh_blocks_ += static_cast<std::uint64_t>(change);
@@ -112,6 +120,7 @@ void WriteBuffer::set_fresh(InodeState& inode, Segment& segment, std::uint32_t b
 
 void WriteBuffer::count_removed(std::uint64_t blocks) {
   ETCFS_ASSERT(blocks_ >= blocks);
+  if (blocks > 0) commit_bytes_ -= commit_bytes_ * blocks / blocks_;
   blocks_ -= blocks;
   if (shrunk_.has_waiters()) shrunk_.notify_all();
 }

@@ -38,8 +38,16 @@ class WriteBuffer {
   // --- All files
   std::uint64_t bytes() const { return blocks_ * kBlockBytes; }  // including write sets
   std::uint64_t limit_bytes() const { return limit_bytes_; }
-  bool half_full() const { return 2 * bytes() > limit_bytes(); }
-  bool has_room(std::size_t more) const { return blocks_ == 0 || bytes() + more <= limit_bytes(); }
+  bool half_full() const {
+    return 2 * bytes() > limit_bytes() || 2 * commit_bytes_ > commit_limit_bytes_;
+  }
+  bool has_room(std::size_t more) const {
+    return blocks_ == 0 ||
+           (bytes() + more <= limit_bytes() && commit_bytes_ <= commit_limit_bytes_);
+  }
+  // The blocks that are added next will send about `bytes` to etcd. The buffer also counts as full
+  // while all of its blocks will send more than `limit_bytes`.
+  void expect_commit(std::uint64_t bytes, std::uint64_t limit_bytes);
   // Waits until the buffer has shrunk or done() holds. Returns false on timeout.
   template <class Done>
   bool wait_for_progress(Time deadline, Done done) {
@@ -115,6 +123,7 @@ class WriteBuffer {
   std::list<InodeRef> dirty_files_;
   std::set<const WriteSet*> write_sets_;
   std::uint64_t blocks_ = 0;
+  std::uint64_t commit_bytes_ = 0, commit_limit_bytes_ = UINT64_MAX;
   std::uint64_t last_order_ = 0;  // of a segment in the journal
   rt::Condition shrunk_;
 };

@@ -57,13 +57,6 @@ void ExtentStore::release(InodeState& inode) {
 
 // --- Commit
 
-bool ExtentStore::needs_new_key(const InodeState& inode, std::uint64_t first, std::uint64_t end) {
-  if (!inode.rec().external_extents) return inode.rec().extents.size() >= meta::kInlineExtents;
-  const ExtentTree::Leaves& records = inode.data->extents.tree().leaves();
-  return !records.contains(meta::record_for(records, first)) ||
-         !records.contains(meta::record_for(records, end - 1));
-}
-
 int ExtentStore::splits(const InodeState& inode, std::uint64_t first, std::uint64_t end) {
   const ExtentView extents = published(inode);
   const auto is_inside = [&](std::uint64_t block) {

@@ -55,9 +55,6 @@ class ExtentStore {
   bool prefetch(const InodeState& inode);  // see FileIo::prefetch_extents()
   void release(InodeState& inode);         // the file's lock is being released
   void stop() { loader_.stop(); }
-  // Whether new extents for these blocks would be the first of a chunk, and so may add a key to
-  // etcd.
-  static bool needs_new_key(const InodeState& inode, std::uint64_t first, std::uint64_t end);
   // How many extents a change of these blocks would split, as far as that needs metadata quota. A
   // file with few extents needs none, so that it can be overwritten in a volume at that limit.
   static int splits(const InodeState& inode, std::uint64_t first, std::uint64_t end);

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <vector>
 
+#include "fs/file/ops/extent_admission.h"
 #include "rt/cancel.h"
 
 namespace etcfs::fs {
@@ -127,6 +128,11 @@ Amount Fallocator::quota_of(const InodeState& inode, Mode mode, Blocks touched, 
 
 Result<void> Fallocator::change_blocks(const InodeRef& inode, Mode mode, Blocks touched,
                                        Blocks whole) {
+  if (mode != Mode::kReserve && whole.first < whole.end && d_.writer.metadata_full()) {
+    const std::int64_t added =
+        added_extents(*inode, whole.first, whole.end) - (mode == Mode::kPunch ? 1 : 0);
+    if (!full_etcd_admits(*inode, added, d_.writer.etcd_fill())) return Reason::kMetadataFull;
+  }
   SpaceReservation reservation(d_.ledger, *inode);
   while (true) {
     ETCFS_CHECK(reserve(inode, mode, touched, whole, reservation));  // may wait for writeback
@@ -205,6 +211,8 @@ Result<void> Fallocator::fill_holes(const InodeRef& inode, Blocks blocks,
       blocks.first == 0 ? 0 : block_after(published_at(*inode, blocks.first - 1, blocks.first));
   for (std::uint64_t b = blocks.first; b < blocks.end;) {
     ETCFS_CHECK(d_.stream.wait_room());
+    // In fragmented free space, one call can add any number of extents.
+    if (reservation.blocks() > 0 && d_.writer.metadata_full()) return Reason::kMetadataFull;
     if (reservation.blocks() > 0) ETCFS_CHECK(d_.ledger.ensure_backed());
     // Nothing blocks from here to the commit.
     std::vector<MapChange> changes;

@@ -9,6 +9,7 @@
 #include <utility>
 #include <vector>
 
+#include "fs/file/ops/extent_admission.h"
 #include "rt/cancel.h"
 
 namespace etcfs::fs {
@@ -34,6 +35,10 @@ struct FileWriter::Plan {
   bool has_bytes() const { return from < to; }
   bool starts_in_block() const { return has_bytes() && from % kBlockBytes != 0; }
   bool ends_in_block() const { return has_bytes() && to % kBlockBytes != 0; }
+  bool ends_unwritten() const {
+    return placed_at(inode, first, first + 1).kind == MapRun::Kind::kUnwritten ||
+           placed_at(inode, end - 1, end).kind == MapRun::Kind::kUnwritten;
+  }
   SpaceReservation* reservation_for(const MapRun& target) {
     return target.kind == MapRun::Kind::kHole ? &reservation : nullptr;
   }
@@ -51,6 +56,7 @@ struct FileWriter::Plan {
   ClusterPadder::Padding padding;
   bool pads = true;
   bool mapped = false;  // the writeback of stores that a program has made already
+  bool remaps = false;  // it changes the extents
 };
 
 // Only a dirty block is known to hold zeros beyond the end of the file.
@@ -113,6 +119,9 @@ Result<std::uint64_t> FileWriter::write(const InodeRef& inode, std::uint64_t off
   ETCFS_CHECK(prepare(inode, plan));
 
   if (admit && !admit(offset)) return Reason::kTooLate;
+  if (plan.remaps && !d_.space.restoring())
+    d_.buffer.expect_commit(commit_bytes(*inode, plan.first, plan.end),
+                            d_.host.etcd_writeback_bytes());
   rewrite_old_tail(*inode, plan);
   if (!buffer || !adopt_buffer(*inode, plan, *buffer)) copy_bytes(*inode, plan, bytes);
   FileRecord(*inode).grow_to(plan.to);
@@ -234,6 +243,10 @@ Result<void> FileWriter::prepare(const InodeRef& inode, Plan& plan) {
       continue;
     }
     const SpaceDemand demand = demand_of(*inode, plan);
+    plan.remaps = plan.has_bytes() && (demand.blocks > 0 || plan.ends_unwritten());
+    if (plan.remaps && metadata_full() &&
+        !full_etcd_admits_write(*inode, plan.first, plan.end, plan.mapped, etcd_fill()))
+      return Reason::kMetadataFull;
     if (const Amount quota = quota_of(*inode, plan, demand);
         !d_.ledger.within_quota(*inode, quota)) {
       plan.reservation.reset();
@@ -245,13 +258,6 @@ Result<void> FileWriter::prepare(const InodeRef& inode, Plan& plan) {
       return obtained;
     }
     if (demand.blocks <= plan.reservation.blocks()) return {};
-    if (plan.has_bytes() && metadata_full() &&
-        ExtentStore::needs_new_key(*inode, plan.first, plan.end)) {
-      // Preallocated blocks stay writable, whichever node owns their arena by now.
-      const bool preallocated =
-          published_at(*inode, plan.end - 1, plan.end).kind == MapRun::Kind::kUnwritten;
-      if (demand.growth > 0 || !preallocated) return Reason::kMetadataFull;
-    }
     ETCFS_CHECK(reserve(inode, plan, demand));
   }
 }
@@ -300,12 +306,8 @@ Amount FileWriter::quota_of(const InodeState& inode, const Plan& plan, SpaceDema
   if (plan.mapped && demand.growth == 0 &&
       (d_.ledger.admits_mapped_overwrite(inode) || d_.host.lease_expired()))
     return {};
-  const auto is_unwritten = [&inode](std::uint64_t block) {
-    return placed_at(inode, block, block + 1).kind == MapRun::Kind::kUnwritten;
-  };
-  const bool remaps = demand.blocks > 0 || is_unwritten(plan.first) || is_unwritten(plan.end - 1);
   return ReservationLedger::quota_for(
-      demand.growth, remaps ? ExtentStore::splits(inode, plan.first, plan.end) : 0);
+      demand.growth, plan.remaps ? ExtentStore::splits(inode, plan.first, plan.end) : 0);
 }
 
 // Succeeds if the blocks are reserved, or if the demand has fallen meanwhile.

@@ -53,6 +53,7 @@ class FileWriter {
 
   // Never during the replay after a restart, whose data has been acknowledged.
   bool metadata_full() const { return !d_.space.restoring() && d_.host.metadata_is_full(); }
+  double etcd_fill() const { return d_.host.etcd_fill(); }
 
  private:
   struct Plan;

@@ -1,0 +1,93 @@
+#include "meta/budget/database_size.h"
+
+#include <algorithm>
+#include <utility>
+
+#include "meta/budget/work.h"
+
+namespace etcfs::meta {
+namespace {
+
+constexpr double kSmallFill = 0.25, kLargeFileFill = 0.90;
+constexpr Nanos kShrinkingPause = 1s, kLongestSampleGap = 10s;
+// A creation holds its directory's lock in the kernel, so it must not wait for minutes.
+constexpr Nanos kExternalPatience = 3s;
+
+}  // namespace
+
+std::uint64_t DatabaseSize::part(double fill) const {
+  return static_cast<std::uint64_t>(static_cast<double>(last_.quota_bytes) * fill);
+}
+
+bool DatabaseSize::is_small() const { return used_bytes() <= part(kSmallFill); }
+
+void DatabaseSize::note(const SizeSample& sample) {
+  const SizeSample before = std::exchange(last_, sample);
+  const bool defragmented = sample.member == before.member && sample.file_bytes < before.file_bytes;
+  const bool other_quota = sample.quota_bytes != before.quota_bytes;
+  if (defragmented || other_quota) stranded_bytes_ = 0;
+  note_stranded(before);
+  const std::uint64_t used = used_bytes();
+  if (used < part(kFullFill) || other_quota) last_below_ceiling_ = sample.asked;
+  if (other_quota || is_small()) {
+    live_bytes_ = std::min(used, part(kResumeFill));
+    ++cycles_;
+    restart_cycle();
+  }
+  if (defragmented || other_quota || sample.alarm) assumed_live_bytes_ = initial_bytes_ = used;
+  advance_cycle();
+  for (std::uint64_t* bytes : {&live_bytes_, &assumed_live_bytes_, &initial_bytes_})
+    *bytes = std::min(*bytes, used);
+  if (live_bytes_ >= part(kFullFill)) full_of_records_ = true;
+  if (live_bytes_ <= part(kResumeFill)) full_of_records_ = false;
+}
+
+// The quota limits the file. A large value needs adjacent pages, so the file can grow although
+// many are free. Those count as used, until deletions have joined them.
+void DatabaseSize::note_stranded(const SizeSample& before) {
+  const std::uint64_t file = last_.file_bytes, used = last_.used_bytes;
+  if (before.file_bytes > 0 && file > std::max(before.file_bytes, part(kLargeFileFill)) &&
+      last_.member == before.member && last_.asked < before.asked + kLongestSampleGap)
+    stranded_bytes_ = file - std::min(file, std::max(used, before.used_bytes));
+  stranded_bytes_ = std::min({stranded_bytes_, file - std::min(file, used), 4 * used});
+}
+
+void DatabaseSize::restart_cycle() {
+  cycle_ = {last_.asked, last_.revision, used_bytes(), used_bytes()};
+}
+
+void DatabaseSize::advance_cycle() {
+  const std::uint64_t used = used_bytes();
+  if (!cycle_.end) {
+    cycle_.peak_bytes = std::max(cycle_.peak_bytes, used);
+    if (last_.revision < cycle_.revision) restart_cycle();  // etcd was restored from a backup
+    return;
+  }
+  if (used < cycle_.least_bytes) {
+    cycle_.least_bytes = used;
+    cycle_.end = std::max<Time>(*cycle_.end, last_.asked + kShrinkingPause);
+  }
+  if (last_.asked < *cycle_.end) return;
+  const std::uint64_t written = cycle_.peak_bytes - cycle_.begin_bytes;
+  live_bytes_ = assumed_live_bytes_ = cycle_.least_bytes - std::min(cycle_.least_bytes, written);
+  ++cycles_;
+  restart_cycle();
+}
+
+// The revision of a compaction itself stays readable.
+std::optional<Revision> DatabaseSize::awaited() const {
+  if (cycle_.end || is_small()) return std::nullopt;
+  return Revision{cycle_.revision.v - 1};
+}
+
+void DatabaseSize::note_compacted() {
+  cycle_.least_bytes = used_bytes();
+  cycle_.end = last_.asked + compaction_time(used_bytes());
+}
+
+bool DatabaseSize::full() const {
+  return full_of_records_ ||
+         (last_.external_compaction && last_.asked >= last_below_ceiling_ + kExternalPatience);
+}
+
+}  // namespace etcfs::meta
