@@ -2,6 +2,7 @@
 // snapshot, and that of a snapshot of a copy (docs/architecture/replication.md).
 #pragma once
 
+#include "block/device.h"
 #include "fs/jobs/task.h"
 #include "volume/catalog.h"
 #include "volume/changes/applier.h"

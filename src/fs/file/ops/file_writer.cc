@@ -42,6 +42,7 @@ struct FileWriter::Plan {
   SpaceReservation* reservation_for(const MapRun& target) {
     return target.kind == MapRun::Kind::kHole ? &reservation : nullptr;
   }
+  bool fits_full_etcd(double fill) const;
   std::optional<std::uint64_t> find_old_tail() const;
   std::optional<std::uint64_t> next_block_to_read() const;
   void copy_old_content(std::uint64_t block, std::byte* into) const;
@@ -58,6 +59,13 @@ struct FileWriter::Plan {
   bool mapped = false;  // the writeback of stores that a program has made already
   bool remaps = false;  // it changes the extents
 };
+
+bool FileWriter::Plan::fits_full_etcd(double fill) const {
+  return full_etcd_admits_write(inode, first, end, mapped, fill) ||
+         (!padding.empty() &&
+          full_etcd_admits_write(inode, std::min(first, padding.front().first),
+                                 std::max(end, padding.back().end), mapped, fill));
+}
 
 // Only a dirty block is known to hold zeros beyond the end of the file.
 std::optional<std::uint64_t> FileWriter::Plan::find_old_tail() const {
@@ -244,9 +252,13 @@ Result<void> FileWriter::prepare(const InodeRef& inode, Plan& plan) {
     }
     const SpaceDemand demand = demand_of(*inode, plan);
     plan.remaps = plan.has_bytes() && (demand.blocks > 0 || plan.ends_unwritten());
-    if (plan.remaps && metadata_full() &&
-        !full_etcd_admits_write(*inode, plan.first, plan.end, plan.mapped, etcd_fill()))
-      return Reason::kMetadataFull;
+    if (plan.remaps && metadata_full() && !plan.fits_full_etcd(etcd_fill())) {
+      // The owner of an arena needs no extent to write in place.
+      const auto ranges = d_.policy.writable_by_owner(*inode, plan.first, plan.end);
+      if (!ranges.empty() && demand.growth == 0) ETCFS_CHECK(d_.space.request_arenas(ranges));
+      if (demand_of(*inode, plan).blocks >= demand.blocks) return Reason::kMetadataFull;
+      continue;
+    }
     if (const Amount quota = quota_of(*inode, plan, demand);
         !d_.ledger.within_quota(*inode, quota)) {
       plan.reservation.reset();
