@@ -167,6 +167,20 @@ TEST(EtcdBudget, LargeValuesDoNotGrowAFileWithScatteredFreePagesToTheQuota) {
   });
 }
 
+// Each large record shares its pages with an old version of the node's sequence number.
+TEST(EtcdBudget, ACompactionDoesNotCopyAllRecordsAtOnce) {
+  scenario({.operation_limit = 60s, .etcd_quota = 8 * kMiB}, [](Cluster& cluster) {
+    Mount& a = cluster.mount("a");
+    int error = 0;
+    for (int n = 0; error == 0; ++n) {
+      error = a.create(std::to_string(n));
+      if (error == 0) error = set_attribute(a, std::to_string(n), 60'000);
+      ASSERT_EQ(a.syncfs(), 0);
+    }
+    EXPECT_EQ(error, ENOSPC);
+  });
+}
+
 TEST(EtcdBudget, TheScrubberKeepsNoJournalInANearlyFullEtcd) {
   const auto configure = [](daemon::NodeConfig& config) {
     config.scrub = cluster::scrub::Options{.interval = 5s};

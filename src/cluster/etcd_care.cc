@@ -33,7 +33,30 @@ constexpr std::uint64_t kBallastPiece = 512 * kKiB;
 struct Sample {
   Time at{};
   Revision revision;
+  std::uint64_t grown_bytes = 0;  // the sum of all increases of the size until then
 };
+
+// etcd copies the pages of up to 1,000 keys before it frees any. With less room than that can take,
+// a compaction goes in stages, between which etcd commits its backend.
+constexpr std::uint64_t kLargestCopy = 128 * kMiB;
+constexpr Nanos kStagePause = 110ms;
+
+// The revision, at most `target`, by which about `bytes` were written after `from`.
+Revision end_of_stage(const std::deque<Sample>& samples, Revision from, Revision target,
+                      std::uint64_t bytes) {
+  for (std::size_t n = 1; n < samples.size(); ++n) {
+    const Sample &before = samples[n - 1], &after = samples[n];
+    if (after.revision <= from) continue;
+    const std::int64_t first = std::max(from, before.revision).v;
+    const std::uint64_t each = (after.grown_bytes - before.grown_bytes) /
+                               static_cast<std::uint64_t>(after.revision.v - before.revision.v);
+    const std::uint64_t all = each * static_cast<std::uint64_t>(after.revision.v - first);
+    if (all > bytes)
+      return std::min(target, Revision{first + 1 + static_cast<std::int64_t>(bytes / each)});
+    bytes -= all;
+  }
+  return target;
+}
 
 }  // namespace
 
@@ -100,6 +123,7 @@ struct EtcdCare::Impl {
   bool can_compact() const { return !options.external_compaction && !cannot_compact; }
   bool requested() const { return requested_in == size.cycles() && can_compact(); }
   void compact(const meta::Kv::Status& s);
+  void compact_to(Revision target);
   void lay_ballast();
   void look_for_compaction();
 
@@ -114,6 +138,7 @@ struct EtcdCare::Impl {
   EtcdCareOptions options;            // with the reported quota
   std::uint64_t used = 0;             // bytes in use, as of the last look
   std::uint64_t lowest = UINT64_MAX;  // since the last compaction
+  std::uint64_t grown = 0;            // see Sample
   Time relief_until{}, last_with_room{}, next_quota_look{};
   std::optional<Time> sizeless_since;
   bool version_known = false, alarmed = false, corrupt = false;
@@ -248,6 +273,7 @@ void EtcdCare::Impl::note_size(const meta::Kv::Status& s, Time asked) {
        .alarm = alarmed,
        .external_compaction = membership && !can_compact()},
       membership ? membership->members().size() : kToolWriters);
+  grown += size.used_bytes() - std::min(size.used_bytes(), used);
   used = size.used_bytes();
   lowest = std::min(lowest, used);
   if (used < size.part(meta::kFullFill)) last_with_room = asked;
@@ -285,7 +311,7 @@ void EtcdCare::Impl::compact(const meta::Kv::Status& s) {
   const Time now = rt::now();
   if (samples.empty() ||
       (s.revision > samples.back().revision && samples.back().at + kSampleEvery <= now))
-    samples.push_back({now, s.revision});
+    samples.push_back({now, s.revision, grown});
   const bool pressed = 
       (used > 0 && used >= size.part(meta::kFullFill)) || alarmed || now < relief_until;
   const std::uint64_t much = std::max(options.quota_bytes / 16, used / 8);
@@ -316,15 +342,29 @@ void EtcdCare::Impl::compact(const meta::Kv::Status& s) {
     if (target <= compacted) return;
   }
   compacted_at = now;
-  if (const auto done = kv.compact(target, now + kDeadline); !done) {
-    if (done.error() == Reason::kAccess) note_cannot_compact();
-    return;
+  compact_to(target);
+}
+
+void EtcdCare::Impl::compact_to(Revision target) {
+  const std::uint64_t quota = options.quota_bytes, room = quota - std::min(quota, used);
+  const bool staged = room > 0 && room < kLargestCopy && !alarmed;
+  for (const Time end = rt::now() + 2 * kDeadline; rt::now() < end;) {
+    const Revision next =
+        staged ? end_of_stage(samples, compacted, target, std::max(room / 4, quota / 32)) : target;
+    if (const auto done = kv.compact(next, rt::now() + kDeadline); !done) {
+      if (done.error() == Reason::kAccess) note_cannot_compact();
+      return;
+    }
+    cannot_compact = false;
+    compacted = next;
+    if (next == target) {
+      lowest = used;
+      ETCFS_LOG_DEBUG("compacted etcd's history", field("revision", target.v),
+                      field("used_bytes", used));
+      return;
+    }
+    rt::sleep_for(kStagePause);
   }
-  cannot_compact = false;
-  compacted = target;
-  lowest = used;
-  ETCFS_LOG_DEBUG("compacted etcd's history", field("revision", target.v),
-                  field("newest", s.revision.v), field("used_bytes", used));
 }
 
 void EtcdCare::Impl::look_for_compaction() {
@@ -332,7 +372,9 @@ void EtcdCare::Impl::look_for_compaction() {
   if (!awaited) return;
   const auto old =
       kv.range({.key = keys.super(), .keys_only = true}, *awaited, rt::now() + kDeadline);
-  if (!old && old.error() == Reason::kCompacted && awaited == size.awaited()) size.note_compacted();
+  if (old || old.error() != Reason::kCompacted) return;
+  compacted = std::max(compacted, *awaited);  // perhaps by another node
+  if (awaited == size.awaited()) size.note_compacted();
 }
 
 // A piece at a time.
