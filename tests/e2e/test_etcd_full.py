@@ -90,8 +90,10 @@ class Extents(Bed):
     mount_args = ()  # the nodes learn the quota from etcd
 
     def test_scattered_writes_are_refused_and_the_accepted_ones_commit(self):
-        for i in range(60):
-            self.etcdctl("put", f"foreign/{i}", "y" * 100_000)
+        for batch in range(46):  # three quarters of the quota
+            puts = "".join(f"put foreign/{batch}/{i} {'y' * 1100}\n" for i in range(100))
+            subprocess.run(["etcdctl", "--endpoints", self.bed.endpoints, "txn"], input=f"\n{puts}\n\n",
+                           text=True, capture_output=True, check=True)
         accepted = 0
         with open(self.a / "image", "wb", buffering=0) as image:
             with self.assertRaises(OSError) as raised:

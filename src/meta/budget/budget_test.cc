@@ -65,7 +65,7 @@ TEST(DatabaseSize, TheLargerFileOfAnotherMemberIsNoGrowth) {
     next.file_bytes = 92'000;
     next.member = member;
     size.note(next);
-    EXPECT_EQ(size.used_bytes(), member == 0 ? 92'000U : 50'000U);
+    EXPECT_EQ(size.used_bytes(), member == 0 ? 87'000U : 50'000U);
   }
 }
 

@@ -9,6 +9,8 @@ namespace etcfs::meta {
 namespace {
 
 constexpr double kSmallFill = 0.25, kLargeFileFill = 0.90;
+// Small values still fit scattered pages, so those must not stop overwrites and mapped pages.
+constexpr double kStrandedFill = 0.87;
 constexpr Nanos kShrinkingPause = 1s, kLongestSampleGap = 10s;
 // A creation holds its directory's lock in the kernel, so it must not wait for minutes.
 constexpr Nanos kExternalPatience = 3s;
@@ -47,8 +49,10 @@ void DatabaseSize::note(const SizeSample& sample) {
 void DatabaseSize::note_stranded(const SizeSample& before) {
   const std::uint64_t file = last_.file_bytes, used = last_.used_bytes;
   if (before.file_bytes > 0 && file > std::max(before.file_bytes, part(kLargeFileFill)) &&
-      last_.member == before.member && last_.asked < before.asked + kLongestSampleGap)
-    stranded_bytes_ = file - std::min(file, std::max(used, before.used_bytes));
+      last_.member == before.member && last_.asked < before.asked + kLongestSampleGap) {
+    const std::uint64_t most = part(kStrandedFill), peak = std::max(used, before.used_bytes);
+    stranded_bytes_ = std::max(stranded_bytes_, most - std::min(most, peak));
+  }
   stranded_bytes_ = std::min({stranded_bytes_, file - std::min(file, used), 4 * used});
 }
 
