@@ -72,7 +72,7 @@ int main(int argc, char** argv) {
          "filled by fallocate; sharing: reads, mappings and stat of one file; "
  "small-etcd: nodes that try to fill a small quota; volumes: quotas, "
          "snapshots and clones, with faults; volume-steps: one fault at each transaction "
-         "of a volume request (126 runs cover all requests and faults)")
+         "of a volume request (140 runs cover all requests and faults)")
       ->check(CLI::IsMember({"mixed", "contention", "fences", "forwarding", "locks", "damage",
                              "preallocation", "sharing", "small-etcd", "volumes", "volume-steps"}));
   app.add_option("--nodes", options.nodes, "nodes in the cluster (0: the seed chooses 1 to 3)");

@@ -446,6 +446,7 @@ void VolumeBed::remove_everything() {
     if (it.temporary) cluster_.fail("the temporary snapshot " + it.record.name + " has stayed");
     if (!it.record.removed) must({.operation = Operation::kRemoveSnapshot, .snapshot = it.id});
   }
+  check_clones_alone();
   for (const meta::VolumeInfo& it : must({.operation = Operation::kListVolumes}).volumes)
     if (!it.removing) must({.operation = Operation::kRemoveVolume, .volume = it.id});
   const Body delete_files = [](fs::Filesystem& fs) -> Status {

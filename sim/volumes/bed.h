@@ -156,6 +156,7 @@ class VolumeBed {
   void fill_device(std::uint64_t free_per_arena);
   void end_holds_and_schedules();
   void remove_everything();
+  void check_clones_alone();  // after the removal of all snapshots
   void check_space_returned();
 
   Cluster& cluster_;

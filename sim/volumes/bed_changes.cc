@@ -152,4 +152,16 @@ int VolumeBed::flatten(Host& host, TestVolume& volume) {
   return 0;
 }
 
+void VolumeBed::check_clones_alone() {
+  if (monitor_.list(cluster_.keys().all("clone")).empty()) return;
+  await("only borrowed blocks to be pinned", [this] {
+    rt::sleep_for(100ms);
+    return monitor_.list(cluster_.keys().all("job")).empty() &&
+           monitor_.pinned_blocks().inside(block::BlockSet::kAll) ==
+               monitor_.borrowed_blocks().inside(block::BlockSet::kAll);
+  });
+  for (TestVolume& volume : volumes_)
+    if (!volume.doomed) cluster_.require(verify(host(0), volume), "reading " + volume.name);
+}
+
 }  // namespace etcfs::sim

@@ -100,7 +100,7 @@ class Rollback {
   const std::string name_;
 };
 
-TEST(Rollback, RepeatedOnesKeepTheSettingsAndOneOrigin) {
+TEST(Rollback, RepeatedOnesKeepTheSettingsAndNoOrigin) {
   play({.limit = {.blocks = 99, .inodes = 20}}, [](Scene& s) {
     const VolumeId first = s.volume.id;
     for (int round = 0; round < 3; round++) {
@@ -112,7 +112,7 @@ TEST(Rollback, RepeatedOnesKeepTheSettingsAndOneOrigin) {
       s.ok(s.remove(s.a, target));
       s.settle();
       s.reuse_free_blocks(s.b);
-      EXPECT_EQ(s.monitor().list(s.all("clone")).size(), 1U);
+      EXPECT_FALSE(s.has(s.all("clone")));
       EXPECT_EQ(s.monitor().list(s.all("volume")).size(), 1U);
     }
     const meta::VolumeInfo now = s.query(s.a, {.volume = first}).volumes.at(0);
@@ -398,7 +398,6 @@ TEST(Flatten, ItEndsTheDependenceWhileAnotherNodeWrites) {
       TestVolume& clone = s.new_volume();
       s.ok(s.clone(s.a, clone, origin));
       s.ok(s.remove(s.a, origin));
-      s.ok(s.remove(s.a, s.volume));
       s.settle();
       s.write(s.b, clone, 0, 2, /*sync=*/false);
       if (dies) {
@@ -415,6 +414,7 @@ TEST(Flatten, ItEndsTheDependenceWhileAnotherNodeWrites) {
       s.ok(s.join(request));
       s.settle();
       EXPECT_FALSE(s.has(s.all("snapshot")));
+      s.ok(s.remove(s.a, s.volume));
       s.reuse_free_blocks(s.b);
     });
 }

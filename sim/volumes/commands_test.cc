@@ -22,7 +22,7 @@ TEST(VolumeCommands, NoneReadsTheRecordsOfOtherVolumes) {
       s.ok(s.clone(s.a, clone, origin));
       others.insert({other.id, clone.id, origin.id});
     }
-    rt::sleep_for(1s);  // each node looks at a new volume once
+    rt::sleep_for(4s);  // each node looks at a new volume once, and at all clones after its start
     std::size_t requests = 0, bytes = 0;
     s.a.after_read = [&](const meta::RangeOp& op) {
       if (op.key.starts_with(s.all("pin"))) return;  // every node has those of its arenas

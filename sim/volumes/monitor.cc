@@ -4,6 +4,7 @@
 
 #include "base/log.h"
 #include "block/identity.h"
+#include "cluster/scrub/blocks.h"
 #include "sim/fakes/sim_device.h"
 #include "sim/fakes/sim_kv.h"
 #include "sim/scenarios/cluster.h"
@@ -57,6 +58,25 @@ std::uint64_t Monitor::unmerged_blocks() const {
     const std::vector<meta::DeviceRange> ranges = *meta::decode_freed(freed.value);
     for (const meta::DeviceRange range : ranges) blocks += range.blocks;
   }
+  return blocks;
+}
+
+block::BlockSet Monitor::borrowed_blocks() const {
+  block::BlockSet blocks;
+  for (const char* kind : {"i", "x"})
+    for (const meta::KeyValue& record : list(cluster_.keys().all(kind)))
+      for (const meta::Extent& extent : cluster::scrub::extents_in(cluster_.keys(), record))
+        for (const auto range : {{extent.device_block, extent.blocks}, extent.sum_range()})
+          if (extent.borrowed()) blocks.add(range);
+  return blocks;
+}
+
+block::BlockSet Monitor::pinned_blocks() const {
+  const check::VolumeRecords records = stored_pins();
+  block::BlockSet blocks;
+  for (const auto& [id, pins] : records.pins)
+    for (const meta::DeviceRange run : pins_of(id, records).inside(block::BlockSet::kAll))
+      blocks.add(run);
   return blocks;
 }
 
@@ -214,7 +234,11 @@ void Monitor::pins_changed(SnapshotId id) {
   if (block::sha256({reinterpret_cast<const char*>(token.data()), token.size()}) ==
       stored.mapped().token_hash)
     fail("a pin is deleted while the snapshot's token is valid");
-  if (!list(keys_.clones(id)).empty()) fail("a pin is deleted while the snapshot has a clone");
+  if (list(keys_.clones(id)).empty()) return;
+  cluster_.check_image();  // finds a borrowed block without a pin
+  const block::BlockSet& left = snapshots_[id].pinned = pins_of(id, stored_pins());
+  for (const meta::DeviceRange run : left.inside(block::BlockSet::kAll))
+    if (stored.mapped().pinned.count(run) < run.blocks) fail("a removed snapshot gains a pin");
 }
 
 // A volume may exceed a limit that has been lowered, so only the highest one counts.

@@ -34,12 +34,14 @@ class Monitor {
   std::string leftover_key() const;
   std::uint64_t unavailable_blocks() const;  // used or retained, by the arenas' summaries
   std::uint64_t unmerged_blocks() const;     // in freed/ keys
+  block::BlockSet borrowed_blocks() const;   // of all files, with their sum blocks
+  block::BlockSet pinned_blocks() const;
   meta::Amount usage(VolumeId volume) const;
   // Whether a `change` job may have made the nodes refuse changes at that time or later.
   bool closed_since(VolumeId volume, Time time) const;
 
  private:
-  struct Stored {  // a snapshot that has been created, until its first pin is deleted
+  struct Stored {  // a snapshot that has been created, until it loses a pin without having a clone
     block::BlockSet pinned;
     std::uint64_t token_block = 0;
     std::string token_hash;

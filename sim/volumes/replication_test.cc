@@ -148,6 +148,28 @@ void play_replica(const std::function<void(Scene&, ReplicaLink&)>& script) {
   });
 }
 
+TEST(Replication, APromotedCopyAdoptsFilesThatShareASumBlock) {
+  play({.device_bytes = 16 * kMiB}, [](Scene& s) {
+    s.write(s.a, s.volume, 2, 100);  // these need a sum block each, and the others none
+    s.write(s.a, s.volume, 3, 100);
+    s.write(s.a, s.volume, 4, 3);
+    ReplicaLink link(s);
+    link.unstage(s.a);
+    s.ok(link.promote(s.b));
+    s.settle();
+    const bool has_sums = !s.cluster().options().in_place;
+    EXPECT_EQ(s.monitor().borrowed_blocks().count(block::BlockSet::kAll), has_sums ? 214U : 213U);
+    link.drop(s.b, s.keys.parse(s.monitor().list(s.all("clone")).at(0).key)->snapshot);
+    s.await("the adoption", [&] { return !s.has(s.all("clone")); });
+    for (const meta::KeyValue& stored : s.monitor().list(s.all("i")))
+      for (const meta::Inode inode = *meta::decode_inode(stored.value);
+           const auto& e : inode.extents)
+        EXPECT_EQ(e.sums.empty(), !has_sums);
+    s.cut_power(1s);
+    EXPECT_EQ(link.shown(s.a), link.staged);
+  });
+}
+
 TEST(Replication, ANodeThatHasNotHeardOfASwitchShowsIt) {
   play_replica([](Scene& s, ReplicaLink& link) {
     const Contents before = link.staged;

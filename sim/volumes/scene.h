@@ -4,6 +4,7 @@
 #include <deque>
 
 #include "block/space/snapshot_abort.h"
+#include "meta/schema/features.h"
 #include "sim/fakes/sim_kv.h"
 #include "sim/scenarios/fixture.h"
 #include "sim/volumes/bed.h"
@@ -169,15 +170,26 @@ struct SceneSetup {
   unsigned nodes = 2;
   meta::Amount limit;
   std::uint64_t device_bytes = kMiB;  // one arena, which the nodes pass around
+  std::uint64_t without_features = 0;
 };
+
+inline void set_features(Cluster& cluster, std::uint64_t features) {
+  const std::string key = cluster.keys().super();
+  meta::Super super = *meta::decode_super(cluster.etcd().range({key}, {})->kvs.at(0).value);
+  super.incompatible_features = features;
+  ASSERT_TRUE(cluster.etcd().txn({.success = {meta::PutOp{key, meta::encode(super)}}}).done());
+}
 
 // Runs `script` in both overwrite modes.
 inline void play(const SceneSetup& setup, const std::function<void(Scene&)>& script) {
   for (std::uint64_t seed = 1; seed <= 2; seed++)
     scenario({.seed = seed, .device_bytes = setup.device_bytes, .in_place = seed % 2 == 1},
              [&](Cluster& cluster) {
+               if (setup.without_features != 0)
+                 set_features(cluster, meta::kKnownFeatures & ~setup.without_features);
                Scene scene(cluster, setup.nodes, setup.limit);
                script(scene);
+               if (setup.without_features != 0) set_features(cluster, meta::kKnownFeatures);
                scene.finish();
              });
 }

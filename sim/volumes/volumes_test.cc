@@ -517,20 +517,21 @@ TEST(CloneRace, ARestoredVolumeOwnsTheStagedBlocks) {
 }
 
 TEST(CloneRace, TheCloneAndTheSnapshotAreRemovedTogether) {
-  for (const bool clone_waits : {false, true})
-    play({}, [&](Scene& s) {
-      TestSnapshot& snapshot = s.snapshot(s.a, s.volume);
-      TestVolume& clone = s.new_volume();
-      s.ok(s.clone(s.b, clone, snapshot));
-      const Barrier barrier = clone_waits ? Barrier(s.b, Barrier::kBeforeWrite, s.all("clone"))
-                                          : Barrier(s.a, Barrier::kAfterRead, s.all("clone"));
-      s.ok(clone_waits ? s.remove(s.b, clone) : s.remove(s.a, snapshot));
-      barrier.await(s);
-      s.ok(clone_waits ? s.remove(s.a, snapshot) : s.remove(s.b, clone));
-      rt::sleep_for(2s);
-      barrier.open();
-      s.await("the release", [&] { return !s.has(s.all("snapshot")); });
-    });
+  for (const std::uint64_t without : {std::uint64_t{0}, meta::kFeatureAdoption})
+    for (const bool clone_waits : {false, true})
+      play({.without_features = without}, [&](Scene& s) {
+        TestSnapshot& snapshot = s.snapshot(s.a, s.volume);
+        TestVolume& clone = s.new_volume();
+        s.ok(s.clone(s.b, clone, snapshot));
+        const Barrier barrier = clone_waits ? Barrier(s.b, Barrier::kBeforeWrite, s.all("clone"))
+                                            : Barrier(s.a, Barrier::kAfterRead, s.all("clone"));
+        s.ok(clone_waits ? s.remove(s.b, clone) : s.remove(s.a, snapshot));
+        barrier.await(s);
+        s.ok(clone_waits ? s.remove(s.a, snapshot) : s.remove(s.b, clone));
+        rt::sleep_for(2s);
+        barrier.open();
+        s.await("the release", [&] { return !s.has(s.all("snapshot")); });
+      });
 }
 
 TEST(CloneRace, TheOriginIsReleasedWhileASnapshotOfTheCloneIsCreated) {
@@ -539,6 +540,7 @@ TEST(CloneRace, TheOriginIsReleasedWhileASnapshotOfTheCloneIsCreated) {
     TestVolume& clone = s.new_volume();
     s.ok(s.clone(s.a, clone, origin));
     s.ok(s.remove(s.a, origin));
+    s.settle();
     s.unlink(s.a, s.volume, 0);
     s.write(s.a, s.volume, 1, 1);
     s.settle();

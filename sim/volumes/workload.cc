@@ -145,6 +145,7 @@ class Workload {
     // The kept snapshot may be aborted like any other, and a hold refuses to discard the files.
     const int aborted = faulty_ || scarce_ ? EBUSY : 0;
     judge("roll back", error, target.doomed || volume.doomed, {keep ? aborted : EPERM});
+    if (!target.doomed && below(2) == 0) remove_snapshot(host, target);
   }
 
   void remove_volume(Host& host, TestVolume& volume) {
@@ -227,7 +228,9 @@ class Workload {
     if (choice < 7 && may_clone && snapshot.contents) {
       // The snapshot may be larger than a limit that had been lowered.
       const int error = bed_.clone(host, bed_.new_volume(), snapshot);
-      return judge("clone", error, snapshot.doomed || snapshot.volume->doomed, {EDQUOT});
+      judge("clone", error, snapshot.doomed || snapshot.volume->doomed, {EDQUOT});
+      if (!snapshot.doomed && below(3) == 0) remove_snapshot(host, snapshot);
+      return;
     }
     read(host, snapshot);
   }
@@ -268,7 +271,8 @@ enum class Request {
   kResize,
   kRollBack,
   kRename,
-  kFlatten
+  kFlatten,
+  kRemoveOrigin
 };
 constexpr std::array kRequestNames{"create a snapshot",
                                    "remove a snapshot",
@@ -278,7 +282,8 @@ constexpr std::array kRequestNames{"create a snapshot",
                                    "resize",
                                    "roll back",
                                    "rename",
-                                   "flatten"};
+                                   "flatten",
+                                   "remove an origin"};
 static_assert(kVolumeStepCases == kRequestNames.size() * kFaultNames.size());
 
 int send_request(VolumeBed& bed, Request request, TestVolume& volume, TestSnapshot& snapshot,
@@ -288,6 +293,7 @@ int send_request(VolumeBed& bed, Request request, TestVolume& volume, TestSnapsh
     case Request::kSnapshot:
       return bed.create(actor, bed.new_snapshot(volume));
     case Request::kRemoveSnapshot:
+    case Request::kRemoveOrigin:
       return bed.remove(actor, snapshot);
     case Request::kClone:
       return bed.clone(actor, bed.new_volume(), snapshot);
@@ -321,18 +327,22 @@ bool run_step(VolumeBed& bed, Request request, Fault fault, unsigned transaction
   TestSnapshot& snapshot = bed.new_snapshot(whole ? bed.volumes().front() : volume);
   cluster.require(bed.create(peer, snapshot), "creating a snapshot");
   cluster.require(bed.verify(peer, snapshot), "reading the snapshot");
-  TestVolume* clone = request == Request::kRemoveClone || request == Request::kFlatten
-                          ? &bed.new_volume()
-                          : nullptr;
+  const bool uses_clone = request == Request::kFlatten || request == Request::kRemoveOrigin;
+  TestVolume* clone = uses_clone || request == Request::kRemoveClone ? &bed.new_volume() : nullptr;
   if (clone != nullptr) {
     cluster.require(bed.clone(peer, *clone, snapshot), "cloning");
     cluster.require(bed.change(peer, *clone, {.first = 3, .sectors = 9}), "write");
-    cluster.require(bed.remove(peer, snapshot), "removing the snapshot");
+    if (request == Request::kRemoveOrigin)  // the clone will adopt these files
+      for (const std::size_t file : {0U, 3U})
+        cluster.require(bed.change(actor, volume, {.file = file, .sectors = 24, .sync = true}),
+                        "write");
+    else
+      cluster.require(bed.remove(peer, snapshot), "removing the snapshot");
   }
   bed.await("the jobs of the set-up", no_jobs);
 
   // The peer overwrites the volume meanwhile. Its first write is dirty when the request begins.
-  TestVolume& written = request == Request::kFlatten ? *clone : volume;
+  TestVolume& written = uses_clone ? *clone : volume;
   bool writing = true;
   rt::Group writer(rt::Runtime::current(), "writer");
   cluster.require(bed.change(peer, written, {.file = 1, .sectors = 16}), "write");

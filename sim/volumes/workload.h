@@ -12,6 +12,6 @@ SimReport simulate_volumes(const SimOptions& options);
 // etcd transaction, in a new cluster at its second, and so on until its jobs have ended.
 // kVolumeStepCases consecutive seeds cover all combinations.
 SimReport simulate_volume_steps(const SimOptions& options);
-inline constexpr unsigned kVolumeStepCases = 9 * 14;
+inline constexpr unsigned kVolumeStepCases = 10 * 14;
 
 }  // namespace etcfs::sim

@@ -306,6 +306,21 @@ std::uint64_t ArenaMap::uniformly_pinned(DeviceRange range) const {
   return length;
 }
 
+bool ArenaMap::all_withheld(DeviceRange range) const {
+  if (!has_pins() || range.block < span_.block || range.end() > span_.end()) return false;
+  bool all = true;
+  each_word(range.block - span_.block, range.blocks, [&](std::uint64_t w, std::uint64_t mask) {
+    all = all && (withheld_[w] & mask) == mask;
+  });
+  return all;
+}
+
+void ArenaMap::adopt(DeviceRange range) {
+  ETCFS_ASSERT(all_withheld(range));
+  each_word(range.block - span_.block, range.blocks,
+            [&](std::uint64_t w, std::uint64_t mask) { withheld_.clear(w, mask); });
+}
+
 void ArenaMap::publish(DeviceRange range) {
   ETCFS_ASSERT(range.block >= span_.block && range.end() <= span_.end());
   each_word(range.block - span_.block, range.blocks, [&](std::uint64_t w, std::uint64_t mask) {

@@ -294,6 +294,11 @@ std::uint64_t Space::allocate_sum_block(std::uint64_t near) {
   return allocate(1, impl_->allocator.last_free_block(near)).front().block;
 }
 
+bool Space::is_retained(DeviceRange range) const {
+  return owns(range) &&
+         impl_->allocator.find(impl_->geometry.arena_of(range.block))->map.all_withheld(range);
+}
+void Space::adopt(DeviceRange range) { impl_->allocator.adopt(range); }
 void Space::abandon(std::span<const DeviceRange> ranges) { impl_->frees.abandon(ranges); }
 void Space::unallocate(std::span<const DeviceRange> ranges) { impl_->allocator.unallocate(ranges); }
 void Space::publish(meta::Step& step, std::span<const DeviceRange> ranges) {
@@ -325,6 +330,13 @@ bool Space::has_published(DeviceRange range) const {
 
 Space::ReadGuard::ReadGuard(Space& space) : space_(space), ticket_(space.impl_->frees.begin_io()) {}
 Space::ReadGuard::~ReadGuard() { space_.impl_->frees.end_io(ticket_); }
+
+Result<void> Space::await_earlier_io() {
+  const std::uint64_t ticket = impl_->frees.next_ticket();
+  for (; !impl_->frees.io_ended_before(ticket); rt::sleep_for(2ms))
+    ETCFS_CHECK(impl_->session.usable());
+  return {};
+}
 
 // --- Arenas
 

@@ -143,6 +143,10 @@ class Space {
   // Allocates one block without a reservation, out of the way of the data at device block `near`.
   // Returns 0 if only the overwrite reserve is left. Does not block.
   std::uint64_t allocate_sum_block(std::uint64_t near);
+  // Whether the range lies in one arena that this node owns, and only pins keep its blocks.
+  bool is_retained(DeviceRange range) const;
+  // Allocates such blocks. The caller publishes them before it blocks.
+  void adopt(DeviceRange range);
   // Allocated blocks that were never published and whose device writes have ended.
   void abandon(std::span<const DeviceRange> ranges);
   // The same of blocks whose contents are to be written again: as many stay reserved.
@@ -232,6 +236,8 @@ class Space {
     Space& space_;
     std::uint64_t ticket_;
   };
+
+  Result<void> await_earlier_io();  // blocks until every ReadGuard that exists now has ended
 
   Result<SpaceTotals> totals();  // blocks rarely: summaries are re-read at most once a second
   Result<SpaceTotals> cached_totals() const;  // never blocks; kUnavailable before the first read

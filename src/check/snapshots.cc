@@ -187,7 +187,7 @@ class SnapshotCheck {
 
 bool is_released(const VolumeRecords& records, SnapshotId id) {
   const meta::Job* const job = records.job(JobKind::kSettle, id);
-  return job != nullptr && job->since == Revision{};
+  return job != nullptr && job->since == Revision{} && !job->partial;
 }
 
 void check_snapshots(const Image& image, Findings& out) {

@@ -76,6 +76,7 @@ std::uint64_t features_of(const meta::Volume& volume) {
 std::uint64_t features_of(const meta::Snapshot& snapshot) {
   std::uint64_t bits = 0;
   if (snapshot.replica) bits |= meta::kFeatureReplication;
+  if (snapshot.last_pass) bits |= meta::kFeatureAdoption;
   if (!snapshot.holds.empty() || snapshot.scheduled_hour != 0) bits |= meta::kFeatureRetention;
   return bits;
 }

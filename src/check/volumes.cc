@@ -296,6 +296,9 @@ void check_volumes(const Image& image, Findings& out) {
   else if (missing & meta::kFeatureReplication)
     out.push_back({Code::kFeatureMissing, image.keys.super(),
                    "a volume is replicated, but the feature 'replication' is off"});
+  else if (missing & meta::kFeatureAdoption)
+    out.push_back({Code::kFeatureMissing, image.keys.super(),
+                   "a removed snapshot has given up blocks, but the feature 'adoption' is off"});
   VolumeCheck(image, out).check();
 }
 

@@ -83,7 +83,9 @@ struct Components : private FileHost {
   // file/ comes first, because it must outlive the cached inodes.
   QuotaLedger quota{d.keys, d.guard, d.observer, FileIo::mapped_blocks};
   block::GuardedDevice device{d.device, d.space};
-  const RecordStore store{d.keys, d.stream, &quota};
+  UnmapHints unmap_hints;
+  std::function<bool(VolumeId)> on_no_space;  // VolumeComponents sets it
+  const RecordStore store{d.keys, d.stream, &quota, &unmap_hints};
   FileIo io{{d.kv, store, d.space, device, *this, d.memory, &quota},
             {.overwrite = d.super.overwrite,
              .dirty_bytes = options.dirty_bytes,
@@ -269,6 +271,7 @@ struct Components : private FileHost {
   Result<void> mark_in_place(std::span<const Ino> files) override {
     return d.locks.mark_in_place(files);
   }
+  bool make_room(VolumeId id) override { return on_no_space && on_no_space(id); }
   void learn_overwrite_mode(VolumeId id) override { escrow.learn_overwrite_mode(id, lease_end()); }
   Result<void> obtain_quota(const QuotaScope& scope, Amount more) override {
     return escrow.obtain_all(scope, more);

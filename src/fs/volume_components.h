@@ -29,6 +29,8 @@ struct VolumeComponents {
     c.lifecycle.spawn([this] { c.escrow.run(); });
     c.lifecycle.spawn([this] { switcher.run(); });
     c.lifecycle.spawn([this] { scheduler.run(); });
+    c.lifecycle.spawn([this] { origin_scheduler.run(); });
+    c.on_no_space = [this](VolumeId id) { return origin_scheduler.make_room(id); };
     return {};
   }
 
@@ -56,12 +58,18 @@ struct VolumeComponents {
 
   // volumes/
   VolumeEditor editor{{d.stream, c.guarded, catalog, board}};
+  OriginScheduler origin_scheduler{{d.stream, d.space, c.lifecycle, c.unmap_hints, c.access,
+                                    catalog, c.guarded, board, snapshots, read_only}};
+  const CloneAdopter::Deps adopter{d.membership, d.stream, d.space, c.io,     c.lifecycle,
+                                   c.reader,     c.limits, catalog, c.runner, read_only};
+  OriginReleaser origins{
+      {c.limits, catalog, board, pins, snapshots, editor, origin_scheduler, adopter}};
   VolumeEntries entries{{c.coherence, d.stream, c.store, c.runner, c.writer}};
   VolumeLoader loader{{d.super, d.kv, d.guard, d.stream, d.device, c.reader, c.limits, catalog,
                        c.family_numbers, board, snapshots, editor, entries,
                        StagedFiles::Deps{c.io, c.cache, c.runner, c.device.reader()}}};
   VolumeRemover remover{{d.stream, c.store, c.reader, c.limits, catalog, c.escrow, c.runner,
-                         c.deleter, c.reaper, board, snapshots, editor, entries}};
+                         c.deleter, c.reaper, board, snapshots, origin_scheduler, editor, entries}};
   VolumeReplacer replacer{{c.lifecycle, catalog, board, creator, editor, entries, loader}};
   VolumeFlattener flattener{
       {d.stream, d.space, c.io, c.lifecycle, c.limits, catalog, c.runner, snapshots, editor}};
@@ -74,7 +82,7 @@ struct VolumeComponents {
   OwnerCounter counter{{d.kv, d.guard, d.stream, c.reader, catalog, board, c.escrow}};
   OwnerLimits owners{{d.stream, d.device, c.limits, catalog, board, editor, c.escrow, counter}};
   JobRunner runner{{d.keys, d.stream, d.membership, d.space, c.lifecycle, c.reader, c.quota, board,
-                    counter, snapshots, scheduler, editor, loader, remover, read_only}};
+                    counter, snapshots, origins, scheduler, editor, loader, remover, read_only}};
   OverwriteSwitcher switcher{
       {d.space, c.device, d.locks, c.io, c.lifecycle, c.reader, catalog, c.escrow}};
   VolumeService service{{d.super, d.stream, c.limits, editor, catalog, c.escrow, owners, c.runner,

@@ -158,7 +158,7 @@ class Drill(BackupCase):
         self.check_busy(synced)
         self.assertEqual(volumes, self.report("volume", "list", self.a)["volumes"])
         self.assertEqual([backup["snapshot"], "lost-in-restore"], self.snapshots())
-        self.assertRegex(self.ctl("snapshot", "list", self.a).stdout, r"lost-in.* kept for clones +\(unknown\)")
+        self.assertRegex(self.ctl("snapshot", "list", self.a).stdout, r"lost-in.* kept for clones .*\(unknown\)")
         self.eventually(True, lambda: self.gauge("a") > 0)
 
         # The restored pins protect the clone, which borrows, and then the backup.

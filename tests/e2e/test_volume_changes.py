@@ -151,17 +151,26 @@ class Rollback(ChangeCase):
             self.assertEqual(len(accepted), log.stat().st_size)
             (on_b / "writable").touch()
 
-    def test_repeated_rollbacks_keep_only_the_last_origin(self):
+    def test_repeated_rollbacks_keep_no_origin(self):
         on_a, on_b = self.create("v")
         for n in range(4):
             overwrite(on_b / "file", bytes([n]) * 4 * MIB)
             self.ctl("snapshot", "create", on_a, "s")
             self.ctl("volume", "rollback", on_a, "s", "--discard", "--yes", "--wait")
             self.ctl("snapshot", "remove", on_b, "s", "--wait")
-        self.assertEqual([(True, 1)], [(s["removed"], s["clones"]) for s in self.snapshots(on_a)])
-        self.eventually(5, lambda: -(-self.used_blocks() * BLOCK // MIB))
-        self.ctl("volume", "flatten", on_b, "--wait")
         self.assertEqual([], self.snapshots(self.a))
+        self.assertEqual(4, self.used_blocks() * BLOCK // MIB)
+
+    def test_without_its_snapshot_the_volume_needs_its_space_only_once(self):
+        on_a, on_b = self.create("v")
+        overwrite(on_a / "image", data := os.urandom(40 * MIB))
+        self.ctl("snapshot", "create", on_a, "s")
+        self.ctl("volume", "rollback", on_a, "s", "--discard", "--yes")
+        self.assertTrue(data == (on_b / "image").read_bytes())
+        self.ctl("snapshot", "remove", on_a, "s")
+        overwrite(on_b / "image", data := os.urandom(40 * MIB))
+        self.assertTrue(data == (on_a / "image").read_bytes())
+        self.assertIsNone(self.volume()["origin"])
 
     def test_on_a_full_device_the_previous_state_can_only_be_discarded(self):
         on_a, on_b = self.create("v")
@@ -240,7 +249,7 @@ class Flatten(ChangeCase):
         (on_a / "orphan").write_bytes(orphan := os.urandom(MIB))
         self.ctl("snapshot", "create", on_a, "s")
         self.ctl("volume", "clone", on_a / ".snapshots/s", "clone")
-        self.ctl("volume", "remove", on_a, "--yes", "--force", "--wait")
+        self.ctl("snapshot", "remove", on_a, "s", "--wait")
         clone = self.b / "clone"
         with opened(clone / "orphan", os.O_RDONLY) as fd:
             (clone / "orphan").unlink()
@@ -249,6 +258,7 @@ class Flatten(ChangeCase):
             self.ctl("volume", "set", clone, "--read-only")
             self.assertIsNone(self.report("volume", "flatten", self.a / "clone", "--wait")["origin"])
             self.assertEqual([], self.snapshots(self.a))
+            self.ctl("volume", "remove", on_a, "--yes", "--wait")
             self.reuse_free_space()
             self.assertEqual(orphan, os.pread(fd, MIB, 0))
         self.assertEqual(expected, contents(self.a / "clone"))

@@ -566,10 +566,12 @@ class SnapshotData(VolumeCase):
         self.assertEqual(original, contents(on_c))
         self.assertEqual(original, contents(on_c / ".snapshots/s"))
         cloned = contents(self.b / "clone")
-        self.ctl("volume", "remove", on_c, "--yes", "--force", "--wait")
+        self.ctl("snapshot", "remove", on_c, "s", "--wait")
         self.assertIn("kept for clones", self.ctl("snapshot", "list", self.a).stdout)
         self.refused(f"already removed; its space returns once these clones are removed: {self.a}/clone\n",
                      "snapshot", "remove", self.a, "s")
+        self.ctl("volume", "remove", on_c, "--yes", "--wait")
+        self.eventually([], lambda: self.snapshots(self.a))
         self.reuse_free_space()
         self.assertEqual(cloned, contents(self.c / "clone"))
 

@@ -251,6 +251,14 @@ void BlockAllocator::unallocate(std::span<const DeviceRange> ranges) {
   });
 }
 
+void BlockAllocator::adopt(DeviceRange part) {
+  OwnedArena& arena = at(geometry_.arena_of(part.block));
+  arena.map.adopt(part);
+  arena.unpublished += part.blocks;
+  unpublished_ += part.blocks;
+  reindex(arena);
+}
+
 void BlockAllocator::abandon(DeviceRange part) {
   enter_pending(leave_unpublished(part), part.blocks);
 }

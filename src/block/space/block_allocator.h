@@ -144,6 +144,7 @@ class BlockAllocator {
   // Of the arena of `near` if possible, or else of the current one. 0 if neither has one.
   std::uint64_t last_free_block(std::uint64_t near) const;
   void unallocate(std::span<const DeviceRange> ranges);  // also restores the reservation
+  void adopt(DeviceRange part);                          // allocates blocks that only pins keep
   void abandon(DeviceRange part);
   void publish(DeviceRange part);
   bool unpublish(DeviceRange part);  // false, with no change, unless all blocks are published

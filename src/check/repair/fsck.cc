@@ -182,7 +182,7 @@ class Fsck {
                                                   : repair(*super, std::move(plan));
   }
 
-  // A removed snapshot keeps its manifest for as long as it has clones.
+  // A removed snapshot with clones keeps its manifest until it gives up its first pin.
   check::ManifestStates inspect_manifests() const {
     check::ManifestStates states;
     const check::VolumeRecords& records = now_.image->volume_records;

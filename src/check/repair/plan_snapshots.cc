@@ -110,16 +110,40 @@ class SnapshotPass {
         require_manifest(*at);
       report("removed", id, "remove the undecodable pins");
     }
-    for (const auto& [id, state] : manifests_) {
-      if (state.unpinned.empty() || !is_possible(id)) continue;
-      toggle_pins(id, state.unpinned);
-      if (const auto heir = records_.chains.heir(id)) toggle_pins(*heir, state.unpinned);
-      report("suspect", id,
-             fmt::format("pin {} blocks again; if they were reused meanwhile, the snapshot and its "
-                         "clones hold other bytes",
-                         state.unpinned.count(BlockSet::kAll)));
-    }
+    // Each repair leaves the pins of all other snapshots as they are.
+    for (const auto& [id, state] : manifests_) pin_again(id, state.unpinned);
+    for (const auto& [id, blocks] : unpinned_without_manifest()) pin_again(id, blocks);
     std::erase_if(records_.pins, [](const auto& item) { return item.second.empty(); });
+  }
+
+  void pin_again(SnapshotId id, const BlockSet& blocks) {
+    if (blocks.empty() || !is_possible(id)) return;
+    toggle_pins(id, blocks);
+    if (const auto heir = records_.chains.heir(id)) toggle_pins(*heir, blocks);
+    report("suspect", id,
+           fmt::format("pin {} blocks again; if they were reused meanwhile, the snapshot and its "
+                       "clones hold other bytes",
+                       blocks.count(BlockSet::kAll)));
+  }
+
+  // A removed snapshot that has freed its manifest must pin what its clones borrow.
+  std::map<SnapshotId, BlockSet> unpinned_without_manifest() {
+    std::map<SnapshotId, BlockSet> pins, unpinned;
+    for (const auto& [id, snapshot] : records_.snapshots)
+      if (snapshot.last_pass && !records_.manifests.contains(id)) pins[id] = pins_of(id);
+    if (pins.empty()) return unpinned;
+    draft_.for_each_inode([&](Ino, const meta::Inode& inode) {
+      const auto volume = records_.volumes.find(inode.volume);
+      if (volume == records_.volumes.end()) return;
+      const SnapshotId origin = volume->second.origin;
+      if (!pins.contains(origin) || !records_.clones.contains({origin, inode.volume})) return;
+      for (const meta::Extent& e : inode.extents)
+        for (const DeviceRange range : {blocks_in(e), e.sum_range()})
+          if (e.borrowed() && range.block != 0 && range.end() <= image_.super->device_blocks)
+            for (const DeviceRange part : pins.at(origin).outside(range))
+              unpinned[origin].add(part);
+    });
+    return unpinned;
   }
 
   // Of the snapshots that the record and the clone keys name, the one that pins the most.

@@ -84,7 +84,8 @@ class SuperPass {
         (meta::kFeatureVolumes | meta::kFeatureExtentRanges | meta::kFeatureFullChunks |
          meta::kFeatureMetadataQuota | meta::kFeatureRetention | meta::kFeatureReplication |
          meta::kFeatureVolumeOverwrite | meta::kFeatureVolumeChanges | meta::kFeatureOwnerQuota |
-         meta::kFeatureChecksums | meta::kFeatureClusters | meta::kFeatureMapRuns);
+         meta::kFeatureChecksums | meta::kFeatureClusters | meta::kFeatureMapRuns |
+         meta::kFeatureAdoption);
     state_.super.incompatible_features |= missing;
     for (const std::string_view name : meta::feature_names(missing))
       report(fmt::format("enable the feature '{}', which the records need", name));

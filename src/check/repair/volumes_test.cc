@@ -390,6 +390,29 @@ TEST_F(RepairVolumes, AFileTakesOverBorrowedBlocksThatNothingPins) {
   EXPECT_EQ(differences(), List{});
 }
 
+TEST_F(RepairVolumes, AnOriginWithoutAManifestPinsWhatItsClonesBorrow) {
+  meta::Snapshot origin = *meta::decode_snapshot(kvs.at(v.snapshot(kSnapshot)));
+  origin.removed = true;
+  origin.last_pass.emplace();
+  meta::Super super = *image().super;
+  super.incompatible_features |= meta::kFeatureAdoption;
+  kvs[keys.super()] = encode(super);
+  kvs[v.snapshot(kSnapshot)] = encode(origin);
+  for (const char* kind : {"snapname", "snapmap", "pin"}) erase_prefix(keys.all(kind));
+  kvs[v.job(JobKind::kSettle, kSnapshot)] = encode(meta::Job{.owner = "c", .partial = true});
+  const std::vector<meta::Extent> extents = image().inodes.at(clone_file).extents;
+
+  EXPECT_TRUE(repair().copies.empty());
+  const check::Image now = image();
+  EXPECT_EQ(now.inodes.at(clone_file).extents, extents);
+  block::BlockSet borrowed;
+  for (const meta::Extent& e : extents)
+    if (e.borrowed()) borrowed.add({e.device_block, e.blocks});
+  EXPECT_EQ(pinned_blocks(now.volume_records, kSnapshot, *now.super).inside(block::BlockSet::kAll),
+            borrowed.inside(block::BlockSet::kAll));
+  EXPECT_TRUE(kvs.contains(v.job(JobKind::kSettle, kSnapshot)));
+}
+
 void damage_and_repair(std::uint64_t seed) {
   rt::Random random(seed);
   Unmounted fs;

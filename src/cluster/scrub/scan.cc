@@ -235,7 +235,7 @@ Result<void> Scan::add_extents(const std::string& key, VolumeId volume,
   for (const meta::Extent& e : extents) {
     job_.pacer().step(kUnitsPerExtent);
     meta::DeviceRange sums = e.sum_range();
-    if (sums.blocks > 0 && !sum_blocks_.emplace(e.sum_end(), sums.block).second) sums = {};
+    if (e.owns_sum_block() && !sum_blocks_.emplace(e.sum_end(), sums.block).second) sums = {};
     sum_blocks_.erase(sum_blocks_.begin(), sum_blocks_.lower_bound({e.file_block, 0}));
     for (const meta::DeviceRange range : {{e.device_block, e.blocks}, sums}) {
       if (range.blocks == 0) continue;

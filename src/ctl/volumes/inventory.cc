@@ -157,8 +157,9 @@ int await_released(volume::Client& client, std::ostream& err, SnapshotId snapsho
   for (Nanos pause = kFirstPollPause;; rt::sleep_for(pause = longer(pause))) {
     const auto found = list_snapshots(client, err, {.snapshot = snapshot});
     if (!found) return kFailed;
-    if (found->empty() || !found->front().record.removed || found->front().clones > 0) return 0;
+    if (found->empty() || !found->front().record.removed) return 0;
     const std::string& cause = found->front().waiting_for;
+    if (cause.empty() && found->front().clones > 0) return 0;  // they use the rest
     waiting.describe(cause.empty() ? "the release of the snapshot's blocks" : cause);
     progress.show("freeing blocks", 0, 0);
   }

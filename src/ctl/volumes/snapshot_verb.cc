@@ -227,7 +227,7 @@ int remove(const RemoveOptions& options, Common common, std::ostream& out, std::
   }
   out << "removed snapshot " << escape_controls(path.empty() ? snapshot.record.name : path);
   if (snapshot.clones > 0)
-    out << "; its space returns once its clones are removed";
+    out << "; its clones keep the blocks that they use";
   else if (!options.wait)
     out << "; its space returns in the background";
   out << '\n';

@@ -28,6 +28,7 @@ struct MapChange {
   bool hole = false;
   bool unwritten = false;
   meta::Checksums sums;
+  bool has_sum_block = false;  // the file owns it already, or gets it with an earlier change
   std::uint64_t end() const { return file_block + blocks; }
 };
 

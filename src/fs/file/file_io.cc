@@ -3,6 +3,7 @@
 #include "fs/file/file_io.h"
 
 #include "base/log.h"
+#include "fs/file/ops/block_adopter.h"
 #include "fs/file/ops/fallocator.h"
 #include "fs/file/ops/relocator.h"
 #include "fs/file/ops/sum_adder.h"
@@ -137,7 +138,10 @@ Result<void> FileIo::truncate(const InodeRef& inode, std::uint64_t new_size) {
   return impl_->writer.truncate(inode, new_size);
 }
 Result<void> FileIo::allocate(const InodeRef& inode, const Allocation& asked) {
-  return impl_->fallocator.allocate(inode, asked);
+  Result<void> done = impl_->fallocator.allocate(inode, asked);
+  while (!done && done.error() == Reason::kNoSpace && impl_->d.host.make_room(inode->rec().volume))
+    done = impl_->fallocator.allocate(inode, asked);
+  return done;
 }
 Result<void> FileIo::restore(const InodeRef& inode, const LegacyFile& file) {
   if (file.cut <= inode->size()) ETCFS_CHECK(truncate(inode, file.cut));
@@ -218,6 +222,10 @@ Result<AddedSums> FileIo::add_checksums(const InodeRef& inode, std::uint64_t fir
   impl_->writer.learn_mode(*inode);
   if (!impl_->policy.mode_of(*inode).mode) return Reason::kBusy;
   return impl_->sum_adder.add(inode, first);
+}
+Result<bool> FileIo::adopt(const InodeRef& inode, std::span<const meta::Extent> extents) {
+  return BlockAdopter({impl_->stream, impl_->d.space, impl_->extents, impl_->io}, inode)
+      .adopt(extents);
 }
 Result<bool> FileIo::scattered(const InodeRef& inode, std::uint64_t first, std::uint64_t end,
                                bool keep_clusters) {

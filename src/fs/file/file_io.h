@@ -109,6 +109,10 @@ class FileIo {
   // Gives checksums to the next data from block `first` on that has none, at most 4 MiB. It
   // requires the feature. kNoSpace: this node has no block for them.
   Result<AddedSums> add_checksums(const InodeRef& inode, std::uint64_t first);
+  // Makes the file the owner of what it still borrows of these extents, as far as
+  // Space::is_retained() allows. They ascend, and each lies in one arena. Returns false if some of
+  // that stays borrowed.
+  Result<bool> adopt(const InodeRef& inode, std::span<const meta::Extent> extents);
   // Do these blocks lie in more pieces than they need to? With `keep_clusters`, each allocation
   // cluster may be a piece.
   Result<bool> scattered(const InodeRef& inode, std::uint64_t first, std::uint64_t end,

@@ -56,7 +56,11 @@ Result<NodeName> JobWaits::failed_token_owner(SnapshotId id) const {
 }
 
 // The causes are in the order of SnapshotRemover::release().
-Result<std::string> JobWaits::of_snapshot(SnapshotId id, const meta::Snapshot& snapshot) const {
+Result<std::string> JobWaits::of_snapshot(const meta::SnapshotInfo& snapshot) const {
+  const SnapshotId id = snapshot.id;
+  // A snapshot with clones outlives its jobs, so only this tells a client that one is running.
+  const char* const working =
+      snapshot.clones > 0 ? "the release of the blocks that no clone shares" : "";
   ETCFS_TRY(auto job, d_.board.read(JobKind::kRelease, id));
   if (!job) {
     ETCFS_TRY(job, d_.board.read(JobKind::kSettle, id));
@@ -66,14 +70,14 @@ Result<std::string> JobWaits::of_snapshot(SnapshotId id, const meta::Snapshot& s
   if (ownerless) return takeover_from(job->record.owner);
   ETCFS_TRY(const auto silent, d_.board.find_silent(job->modified));
   if (silent) return "a reply from node " + in_quotes(*silent);
-  if (job->kind == JobKind::kSettle) return std::string();
-  if (!snapshot.token_hash.empty()) {
+  if (job->kind == JobKind::kSettle) return std::string(working);
+  if (!snapshot.record.token_hash.empty()) {
     ETCFS_TRY(const NodeName failed, failed_token_owner(id));
     if (!failed.empty()) return fencing_of(failed);
   }
   ETCFS_TRY(const auto intent, d_.board.read(JobKind::kCreate, {}));
   if (intent) return snapshot_in_progress(intent->record);
-  return std::string(d_.limits.paces_deletion() ? kCompaction : "");
+  return std::string(d_.limits.paces_deletion() ? kCompaction : working);
 }
 
 }  // namespace etcfs::fs

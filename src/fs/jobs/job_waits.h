@@ -6,6 +6,7 @@
 
 #include "fs/jobs/job_board.h"
 #include "fs/store/store_limits.h"
+#include "meta/schema/control.h"
 
 namespace etcfs::fs {
 
@@ -21,7 +22,7 @@ class JobWaits {
 
   // Both block.
   Result<std::string> of_volume(VolumeId id) const;
-  Result<std::string> of_snapshot(SnapshotId id, const meta::Snapshot& snapshot) const;
+  Result<std::string> of_snapshot(const meta::SnapshotInfo& snapshot) const;
 
  private:
   Result<bool> has_ended(const NodeName& node, Epoch epoch) const;

@@ -18,6 +18,21 @@ constexpr std::size_t kMaxArenasPerTxn = 64;
 constexpr std::size_t kChainOpsPerTxn = 2;
 constexpr Nanos kIntentPause = 15ms, kPinReadPause = 50ms, kPinReadTimeout = 10s;
 
+// The value of a pin/ record without the blocks that stay. Empty if all do.
+Result<std::string> pins_to_drop(std::string_view value, std::uint64_t first_block,
+                                 std::vector<meta::DeviceRange> kept) {
+  const auto count = [](const std::vector<meta::DeviceRange>& ranges) {
+    std::uint64_t blocks = 0;
+    for (const meta::DeviceRange range : ranges) blocks += range.blocks;
+    return blocks;
+  };
+  ETCFS_TRY(const auto pinned, meta::decode_pins(value, 0));
+  for (meta::DeviceRange& range : kept) range.block -= first_block;
+  const std::vector<meta::DeviceRange> dropped = volume::toggled(pinned, kept);
+  if (count(dropped) + count(kept) != count(pinned)) return Reason::kCorrupt;
+  return dropped.empty() ? std::string() : meta::encode_pins(dropped);
+}
+
 }  // namespace
 
 Result<std::vector<meta::KeyValue>> PinStore::read_each(std::vector<meta::KvOp> ranges) const {
@@ -255,6 +270,72 @@ Result<std::set<ArenaNo>> PinStore::remove(const StoredJob& job,
   }
   if (place.heir || arenas.empty()) ETCFS_CHECK(commit(job, place, {}, true));
   return arenas;
+}
+
+Result<std::vector<meta::KeyValue>> PinStore::read_whole(SnapshotId id, VolumeId chain,
+                                                         ArenaNo first, ArenaNo end) const {
+  std::vector<meta::KvOp> probes;
+  for (ArenaNo n = first; n < end; ++n.v)
+    probes.emplace_back(meta::RangeOp{
+        .key = keys_.pins(n), .end = keys_.pin(n, id, UINT32_MAX), .limit = 1, .keys_only = true});
+  ETCFS_TRY(const auto found, read_each(std::move(probes)));
+  std::set<ArenaNo> arenas;
+  for (const meta::KeyValue& stored : found)
+    if (const auto key = keys_.parse(stored.key)) arenas.insert(key->arena);
+  for (;;) {
+    auto records = volume::read_whole_pins(std::bind_front(&volume::Catalog::read, &d_.catalog),
+                                           d_.catalog.tree_keys(), chain, id, arenas, {});
+    if (records || records.error() != Reason::kCompacted) return records;
+  }
+}
+
+// Toggling the heir's records too leaves the pins of the older members as they are.
+Result<void> PinStore::drop(const StoredJob& job, VolumeId chain,
+                            std::span<const meta::PutOp> parts) const {
+  const std::size_t batch =
+      std::min(kPartsPerMerge / 2, (d_.stream.limits().txn_ops - kChainOpsPerTxn) / 2);
+  for (std::size_t at = 0; at < parts.size(); at += batch) {
+    ETCFS_CHECK(d_.limits.pace(meta::Work::kDeletion));
+    ETCFS_TRY(Place place, find_place(job.number, chain));
+    std::vector<SnapshotId> members{job.number};
+    if (place.heir) members.push_back(place.heir->id);
+    std::vector<meta::KvOp> changes;
+    for (const SnapshotId member : members) {
+      ETCFS_TRY(auto records,
+                toggle(member, parts.subspan(at, std::min(batch, parts.size() - at))));
+      for (meta::PutOp& record : records)
+        changes.push_back(volume::put_or_delete(std::move(record)));
+    }
+    ETCFS_CHECK(commit(job, place, std::move(changes)));
+  }
+  return {};
+}
+
+// Other members change the snapshot's records meanwhile, but not the blocks that it pins.
+Result<std::set<ArenaNo>> PinStore::keep_only(const StoredJob& job, VolumeId lineage,
+                                              const meta::Super& super, const Kept& kept) const {
+  ETCFS_TRY(const Place place, find_place(job.number, lineage));
+  const VolumeId chain = place.own ? keys_.parse(place.own->key).value().volume : lineage;
+  const std::uint64_t part_blocks = std::min(super.arena_blocks, meta::kPinPartBlocks);
+  const auto batch =
+      static_cast<std::uint32_t>(std::min(kMaxArenasPerTxn, d_.stream.limits().txn_ops));
+  std::set<ArenaNo> changed;
+  for (ArenaNo n{0}; n.v < super.arenas(); n.v += batch) {
+    const ArenaNo end{std::min<std::uint32_t>(n.v + batch, super.arenas())};
+    ETCFS_TRY(const auto records, read_whole(job.number, chain, n, end));
+    std::vector<meta::PutOp> parts;
+    for (const meta::KeyValue& record : records) {
+      const meta::VolumeKey key = keys_.parse(record.key).value();
+      const std::uint64_t first = key.arena.v * super.arena_blocks + key.number * part_blocks;
+      ETCFS_TRY(std::string value, pins_to_drop(record.value, first, kept({first, part_blocks})));
+      rt::yield_to_all();
+      if (value.empty()) continue;
+      parts.push_back({record.key, std::move(value)});
+      changed.insert(key.arena);
+    }
+    ETCFS_CHECK(drop(job, chain, parts));
+  }
+  return changed;
 }
 
 }  // namespace etcfs::fs

@@ -30,6 +30,12 @@ class PinStore {
   // One attempt for a release job. The lineage is that of the snapshot's record, if it has one.
   // kConflict: its chain has changed; try again. Returns the arenas that this attempt has changed.
   Result<std::set<ArenaNo>> remove(const StoredJob& job, std::optional<VolumeId> lineage) const;
+  // The same, but the snapshot keeps the blocks that `kept` returns for each part, which are
+  // ascending and merged. No transaction of an earlier attempt may compare this job's revision.
+  // kCorrupt: it does not pin them all.
+  using Kept = std::function<std::vector<meta::DeviceRange>(meta::DeviceRange part)>;
+  Result<std::set<ArenaNo>> keep_only(const StoredJob& job, VolumeId lineage,
+                                      const meta::Super& super, const Kept& kept) const;
 
  private:
   // A chain/ key. Its revision changes whenever the member's pins do.
@@ -59,6 +65,10 @@ class PinStore {
   Result<Place> find_place(SnapshotId id, std::optional<VolumeId> lineage) const;
   Result<void> pass_to_heir(const StoredJob& job, Place& place,
                             std::vector<meta::KvOp> ranges) const;
+  // The records that the snapshot would have in arenas [first, end) if it were in no chain.
+  Result<std::vector<meta::KeyValue>> read_whole(SnapshotId id, VolumeId chain, ArenaNo first,
+                                                 ArenaNo end) const;
+  Result<void> drop(const StoredJob& job, VolumeId chain, std::span<const meta::PutOp> parts) const;
   // With `leave`, the snapshot's chain/ key is deleted too.
   Result<void> commit(const StoredJob& job, Place& place, std::vector<meta::KvOp> changes,
                       bool leave = false) const;

@@ -71,6 +71,12 @@ Result<void> SnapshotFollower::follow() {
   ETCFS_CHECK(follow_pins(jobs, creation));
   if (creation && ready) d_.space.withhold_frees(creation->record.reading);
   if (!ready || awaited_access_ || newest <= d_.board.acknowledged()) return {};
+  // A read may still use borrowed blocks that its file has lost meanwhile.
+  const auto drops_borrowed = [this](const StoredJob& job) {
+    return job.kind == JobKind::kRelease && job.record.partial &&
+           job.modified > d_.board.acknowledged();
+  };
+  if (std::ranges::any_of(jobs, drops_borrowed)) ETCFS_CHECK(d_.space.await_earlier_io());
   return d_.board.acknowledge(seen_);
 }
 

@@ -95,19 +95,27 @@ Result<void> SnapshotRemover::expire(const StoredJob& temporary) const {
   return d_.board.commit(temporary, {.success = {meta::DeleteOp{d_.board.key(temporary)}}});
 }
 
-// A job that exists already is left to its owner, whose last look at the clones is a compare.
 Result<void> SnapshotRemover::drop_clone(SnapshotId origin, VolumeId volume, meta::Txn& txn) const {
   if (origin == SnapshotId{}) return {};
   txn.success.emplace_back(meta::DeleteOp{keys_.clone(origin, volume)});
   const auto snapshot = d_.catalog.snapshot(origin);
   if (!snapshot) return snapshot.error() == Reason::kNotFound ? Result<void>() : snapshot.error();
-  txn.compares.push_back(unchanged(keys_.snapshot(origin), snapshot->modified));
-  if (!snapshot->record.removed) return {};
-  const std::string release = keys_.job(JobKind::kRelease, origin);
+  if (snapshot->record.removed)
+    release_again(origin, *snapshot, txn);
+  else
+    txn.compares.push_back(unchanged(keys_.snapshot(origin), snapshot->modified));
+  return {};
+}
+
+// A job that exists already is left to its owner, who compares a clone or the record at its end.
+void SnapshotRemover::release_again(SnapshotId id, const volume::Stored<meta::Snapshot>& snapshot,
+                                    meta::Txn& txn) const {
+  txn.compares.push_back(unchanged(keys_.snapshot(id), snapshot.modified));
+  txn.success.emplace_back(meta::PutOp{keys_.snapshot(id), meta::encode(snapshot.record)});
+  const std::string release = keys_.job(JobKind::kRelease, id);
   txn.success.emplace_back(meta::TxnOp{std::make_shared<meta::Txn>(
       meta::Txn{.compares = {unchanged(release, {})},
                 .success = {meta::PutOp{release, meta::encode(d_.board.new_job())}}})});
-  return {};
 }
 
 Result<void> SnapshotRemover::release(const StoredJob& job) const {
@@ -178,7 +186,7 @@ Result<void> SnapshotRemover::settle(const StoredJob& job) const {
   const auto arenas = job.record.since == Revision{} ? job.record.arenas : std::nullopt;
   ETCFS_CHECK(d_.space.recount_retained(job.record.since, arenas));
   meta::Txn txn{.success = {meta::DeleteOp{d_.board.key(job)}}};
-  const bool released = job.record.since == Revision{};
+  const bool released = job.record.since == Revision{} && !job.record.partial;
   if (released) txn.success.emplace_back(meta::DeleteOp{keys_.snapshot(job.number)});
   ETCFS_CHECK(d_.board.commit(job, std::move(txn)));
   if (released) ETCFS_LOG_INFO("snapshot released", log::field("snapshot", job.number.v));

@@ -36,11 +36,15 @@ class SnapshotRemover {
 
   // Adds to `txn` the end of a volume's use of its origin.
   Result<void> drop_clone(SnapshotId origin, VolumeId volume, meta::Txn& txn) const;
+  // Adds to `txn` a release job for a removed snapshot that has a clone. A job that is running
+  // starts again at its end. Does not block.
+  void release_again(SnapshotId id, const volume::Stored<meta::Snapshot>& snapshot,
+                     meta::Txn& txn) const;
+  Result<void> free_manifest(SnapshotId id, bool has_token) const;  // for the owner of that job
 
  private:
   Result<meta::Txn> removal(SnapshotId id, volume::Stored<meta::Snapshot> snapshot) const;
   Result<void> erase_token(std::uint64_t block) const;
-  Result<void> free_manifest(SnapshotId id, bool has_token) const;
 
   const Deps d_;
   const meta::VolumeKeys& keys_;

@@ -80,6 +80,12 @@ void Transaction::erase_all_extents(Ino file) {
 
 void Transaction::remap_blocks(const InodeState& file, BlockRanges mapped, BlockRanges unmapped) {
   if (store_.observer) store_.observer->blocks_changed(file, mapped, unmapped);
+  if (store_.hints && !unmapped.empty()) store_.hints->note_freed(file.rec().volume);
+}
+
+void Transaction::return_blocks(const InodeState& file, BlockRanges borrowed) {
+  if (store_.observer) store_.observer->blocks_changed(file, {}, borrowed);
+  if (store_.hints) store_.hints->note_returned(file.rec().volume);
 }
 
 void Transaction::count_extents(const InodeState& file, std::int64_t bytes) {

@@ -17,6 +17,7 @@
 
 #include "block/space.h"
 #include "fs/cache/inode_state.h"
+#include "fs/store/unmap_hints.h"
 #include "meta/commit_stream.h"
 #include "meta/schema/extent_records.h"
 #include "meta/schema/keys.h"
@@ -52,6 +53,7 @@ struct RecordStore {
   const meta::Keys& keys;
   meta::CommitStream& stream;
   RecordObserver* observer = nullptr;
+  UnmapHints* hints = nullptr;
 };
 
 class Transaction {
@@ -83,6 +85,7 @@ class Transaction {
   void erase_all_extents(Ino file);
   // Declares the difference between the file's old and new extents, inline or not.
   void remap_blocks(const InodeState& file, BlockRanges mapped, BlockRanges unmapped);
+  void return_blocks(const InodeState& file, BlockRanges borrowed);  // that it borrows no longer
   // Declares by how much their metadata usage has changed.
   void count_extents(const InodeState& file, std::int64_t bytes);
 

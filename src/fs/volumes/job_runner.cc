@@ -94,7 +94,7 @@ Result<void> JobRunner::attempt(const StoredJob& job) {
     case JobKind::kTemporary:
       return d_.snapshots.expire(job);
     case JobKind::kRelease:
-      return d_.snapshots.release(job);
+      return d_.origins.release(job);
     case JobKind::kSettle:
       return d_.snapshots.settle(job);
     case JobKind::kSchedule:

@@ -3,6 +3,7 @@
 #pragma once
 
 #include "cluster/membership.h"
+#include "fs/volumes/origins/origin_releaser.h"
 #include "fs/volumes/owner_counter.h"
 #include "fs/volumes/snapshot_scheduler.h"
 #include "fs/volumes/volume_loader.h"
@@ -23,6 +24,7 @@ class JobRunner {
     JobBoard& board;
     OwnerCounter& owners;
     const SnapshotRemover& snapshots;
+    const OriginReleaser& origins;
     SnapshotScheduler& scheduler;
     const VolumeEditor& editor;
     const VolumeLoader& loader;

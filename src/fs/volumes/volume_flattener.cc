@@ -4,7 +4,9 @@
 
 #include "base/log.h"
 #include "base/text.h"
+#include "fs/file/buffer/buffered_data.h"
 #include "fs/lifecycle/fanout.h"
+#include "fs/volumes/origins/borrowed_scan.h"
 
 namespace etcfs::fs {
 namespace {
@@ -12,43 +14,24 @@ namespace {
 // Other nodes may wait for a file while so much of it is copied.
 constexpr std::uint64_t kFlattenPartBlocks = 8 * kMiB >> kBlockShift;
 constexpr std::size_t kFlattenedAtOnce = 16;
-constexpr std::uint64_t kScannedPerYield = 512;
 constexpr Nanos kFlattenPause = 20ms;
 
 }  // namespace
 
-// One revision, because a writeback moves extents between the records of a file.
 Result<VolumeFlattener::Borrowed> VolumeFlattener::find_borrowed(VolumeId id, Task& task) const {
-  const meta::Keys& keys = d_.catalog.tree_keys();
   Borrowed found;
-  std::uint64_t records = 0;
-  const auto add = [&](const meta::KeyValue& stored) -> Result<void> {
-    if (++records % kScannedPerYield == 0) {
-      ETCFS_CHECK(task.report("reading records", records));
-      rt::yield_to_all();
-    }
-    Borrowed::File file{.first = UINT64_MAX};
-    std::vector<meta::Extent> extents;
-    if (const auto ino = keys.parse_inode(stored.key)) {
-      ETCFS_TRY(meta::Inode inode, meta::decode_inode(stored.value));
-      std::tie(file.ino, extents) = std::pair(*ino, std::move(inode.extents));
-    } else if (const auto chunk = keys.parse_extents(stored.key)) {
-      ETCFS_TRY(extents, meta::decode_extents(stored.value));
-      file.ino = chunk->ino;
-    }
-    for (const meta::Extent& extent : extents) {
-      if (!extent.borrowed()) continue;
+  const auto add = [&found](const BorrowedRecord& record) -> Result<void> {
+    for (const meta::Extent& extent : record.extents) {
+      found.total += extent.blocks - found.blocks.count({extent.device_block, extent.blocks});
       found.blocks.add({extent.device_block, extent.blocks});
-      found.total += extent.blocks;
-      file = {file.ino, std::min(file.first, extent.file_block), extent.file_end()};
     }
-    if (file.first < file.end) found.files.push_back(file);
+    found.files.push_back(
+        {record.ino, record.extents.front().file_block, record.extents.back().file_end()});
     return {};
   };
   ETCFS_CHECK(d_.stream.sync());
-  ETCFS_TRY(const Revision at, d_.catalog.revision());
-  ETCFS_TRY(const auto families, d_.catalog.families(id, at));
-  for (const char* kind : {"i", "x"}) ETCFS_CHECK(d_.catalog.scan_tree(kind, families, at, add));
+  ETCFS_TRY(const auto families, d_.catalog.families(id));
+  ETCFS_CHECK(BorrowedScan(d_.catalog, task, add).run(families));
   return found;
 }
 
@@ -116,7 +99,7 @@ Result<void> VolumeFlattener::copy_file(Borrowed& borrowed, Borrowed::File rest,
   return {};
 }
 
-// No operation makes an extent borrowed, so one revision without any is enough.
+// No operation makes an extent borrowed, so one scan without any is enough.
 Result<void> VolumeFlattener::copy_all(VolumeId id, Task& task) const {
   for (std::uint64_t before = UINT64_MAX;;) {
     Result<Borrowed> borrowed = find_borrowed(id, task);

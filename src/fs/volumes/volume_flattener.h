@@ -28,7 +28,7 @@ class VolumeFlattener {
   Result<VolumeEditor::Edited> flatten(VolumeId id, Task& task) const;
 
  private:
-  // The borrowed extents of a volume at one revision.
+  // The borrowed extents that one scan of a volume has found.
   struct Borrowed {
     struct File {
       Ino ino;

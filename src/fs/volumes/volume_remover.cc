@@ -209,6 +209,7 @@ Result<void> VolumeRemover::reclaim(const StoredJob& job) const {
   ETCFS_TRY(const meta::Amount usage, d_.catalog.usage(id));
   if (usage.inodes > 0) return Reason::kWouldBlock;
   ETCFS_TRY(const auto volume, d_.catalog.volume(id));
+  ETCFS_CHECK(d_.origins.request_for_source(volume.record.lineage_of(id)));
   meta::Txn txn{.success = {meta::DeleteOp{d_.board.key(job)}, meta::DeleteOp{keys_.volume(id)},
                             meta::DeleteOp{keys_.recall(id)}, erase_prefix(keys_.quota_records(id)),
                             erase_prefix(keys_.family_blocks(id))}};

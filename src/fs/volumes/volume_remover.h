@@ -6,6 +6,7 @@
 #include "fs/lifetime/orphan_reaper.h"
 #include "fs/quota/quota_escrow.h"
 #include "fs/snapshots/snapshot_remover.h"
+#include "fs/volumes/origins/origin_scheduler.h"
 #include "fs/volumes/volume_editor.h"
 #include "fs/volumes/volume_entries.h"
 #include "meta/schema/control.h"
@@ -26,6 +27,7 @@ class VolumeRemover {
     OrphanReaper& reaper;
     JobBoard& board;
     const SnapshotRemover& snapshots;
+    OriginScheduler& origins;
     const VolumeEditor& editor;
     const VolumeEntries& entries;
   };

@@ -354,8 +354,7 @@ void VolumeService::annotate(const meta::ControlRequest& request, meta::ControlR
   }
   if (request.snapshot == SnapshotId{} && !request.with_space) return;
   for (meta::SnapshotInfo& snapshot : reply.snapshots)
-    if (snapshot.record.removed && snapshot.clones == 0)
-      snapshot.waiting_for = d_.waits.of_snapshot(snapshot.id, snapshot.record).value_or("");
+    if (snapshot.record.removed) snapshot.waiting_for = d_.waits.of_snapshot(snapshot).value_or("");
 }
 
 }  // namespace etcfs::fs

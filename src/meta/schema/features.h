@@ -24,11 +24,12 @@ inline constexpr std::uint64_t kFeatureReplication = 2048;
 inline constexpr std::uint64_t kFeatureChecksums = 8192;
 inline constexpr std::uint64_t kFeatureClusters = 16384;
 inline constexpr std::uint64_t kFeatureMapRuns = 32768;
+inline constexpr std::uint64_t kFeatureAdoption = 65536;
 inline constexpr std::uint64_t kKnownFeatures =
     kFeatureAcl | kFeatureInodeFlags | kFeatureStamps | kFeatureVolumes | kFeatureExtentRanges |
     kFeatureFullChunks | kFeatureMetadataQuota | kFeaturePeerChannel | kFeatureVolumeOverwrite |
     kFeatureReplication | kFeatureVolumeChanges | kFeatureRetention | kFeatureOwnerQuota |
-    kFeatureChecksums | kFeatureClusters | kFeatureMapRuns;
+    kFeatureChecksums | kFeatureClusters | kFeatureMapRuns | kFeatureAdoption;
 
 inline std::vector<std::string_view> feature_names(std::uint64_t bits) {
   std::vector<std::string_view> names;
@@ -48,6 +49,7 @@ inline std::vector<std::string_view> feature_names(std::uint64_t bits) {
   if (bits & kFeatureChecksums) names.emplace_back("checksums");
   if (bits & kFeatureClusters) names.emplace_back("clusters");
   if (bits & kFeatureMapRuns) names.emplace_back("map-runs");
+  if (bits & kFeatureAdoption) names.emplace_back("adoption");
   if (bits & ~kKnownFeatures) names.emplace_back("unknown");
   return names;
 }

@@ -128,6 +128,12 @@ void store(pb::Snapshot& out, const Snapshot& snapshot) {
   for (const std::string& tag : snapshot.holds) out.add_holds(tag);
   out.set_scheduled_hour(snapshot.scheduled_hour);
   out.set_numbering(snapshot.numbering);
+  if (const std::optional<OriginPass>& pass = snapshot.last_pass) {
+    out.mutable_last_pass()->set_kept_blocks(pass->kept_blocks);
+    out.mutable_last_pass()->set_ended(pass->ended);
+    out.mutable_last_pass()->set_pause_seconds(pass->pause_seconds);
+    out.mutable_last_pass()->set_complete(pass->complete);
+  }
   out.set_metadata_limit(static_cast<std::uint32_t>(snapshot.metadata_limit));
 }
 
@@ -154,6 +160,8 @@ Result<Snapshot> load(const pb::Snapshot& in) {
   snapshot.holds.insert(in.holds().begin(), in.holds().end());
   snapshot.scheduled_hour = in.scheduled_hour();
   snapshot.numbering = in.numbering();
+  if (const pb::OriginPass& pass = in.last_pass(); in.has_last_pass())
+    snapshot.last_pass = {pass.kept_blocks(), pass.ended(), pass.pause_seconds(), pass.complete()};
   return snapshot;
 }
 
@@ -236,6 +244,8 @@ std::string encode(const Job& job) {
   message.set_owners(static_cast<std::uint32_t>(job.owners));
   message.set_read_only(job.read_only);
   message.set_replaced(job.replaced);
+  message.set_partial(job.partial);
+  for (const NodeName& node : job.adopters) message.add_adopters(node);
   return message.SerializeAsString();
 }
 
@@ -261,7 +271,9 @@ Result<Job> decode_job(std::string_view bytes) {
              static_cast<OwnerCounting>(in.owners()),
              in.read_only(),
              in.replaced(),
-             std::move(arenas)};
+             std::move(arenas),
+             in.partial(),
+             {in.adopters().begin(), in.adopters().end()}};
 }
 
 std::string encode(const JobAck& ack) {

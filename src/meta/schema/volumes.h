@@ -109,6 +109,14 @@ struct Volume {
   }
 };
 
+// The last pass over the clones of a removed snapshot (docs/architecture/adoption.md).
+struct OriginPass {
+  std::uint64_t kept_blocks = 0;    // that it still pins; 0 also if no pass has counted them
+  std::int64_t ended = 0;           // seconds since 1970
+  std::uint32_t pause_seconds = 0;  // before the next one in the background
+  bool complete = false;            // another one would find no work unless a file has changed
+};
+
 struct Snapshot {
   std::string name;
   VolumeId volume;  // its lineage; 0: the whole filesystem
@@ -127,6 +135,7 @@ struct Snapshot {
   // Equal inode numbers in two manifests mean the same file only if this is equal too. It is 0 for
   // this filesystem's numbers, and otherwise the ReplicaMark::id of the transfer that brought them.
   std::uint64_t numbering = 0;
+  std::optional<OriginPass> last_pass;
 
   // How many family numbers it takes. A received snapshot also appears in its copy's root, under a
   // second set of numbers.
@@ -161,6 +170,8 @@ struct Job {
   OwnerCounting owners = OwnerCounting::kUnchanged;
   bool read_only = false, replaced = false;
   std::optional<std::set<ArenaNo>> arenas;
+  bool partial = false;
+  std::vector<NodeName> adopters;
 };
 
 struct JobAck {

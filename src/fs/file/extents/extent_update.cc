@@ -48,7 +48,7 @@ void update_free_map(Transaction& txn, block::Space& space, const InodeState& fi
                      BlockChanges changes) {
   auto& [mapped, unmapped, returned, new_sum_blocks, freed_sum_blocks] = changes;
   txn.remap_blocks(file, mapped, unmapped);
-  if (!returned.empty()) txn.remap_blocks(file, {}, returned);
+  if (!returned.empty()) txn.return_blocks(file, returned);
   mapped.insert(mapped.end(), new_sum_blocks.begin(), new_sum_blocks.end());
   unmapped.insert(unmapped.end(), freed_sum_blocks.begin(), freed_sum_blocks.end());
   if (!mapped.empty()) space.publish(txn.step(), mapped);
@@ -171,7 +171,7 @@ void ExtentUpdate::apply(std::span<const MapChange> changes, std::uint64_t final
         continue;
       }
       const std::uint64_t target = change.device_block + (b - change.file_block);
-      const bool stays = was_mapped && !change.hole && old.device_block == target;
+      const bool stays = was_mapped && !change.hole && !old.borrowed && old.device_block == target;
       const bool maps = !change.hole && !stays, unmaps = was_mapped && !stays && !old.borrowed;
       std::uint64_t n = old.blocks;  // limited to one map chunk on each side
       if (maps) n = std::min(n, blocks_to_chunk_end(target));
@@ -179,7 +179,8 @@ void ExtentUpdate::apply(std::span<const MapChange> changes, std::uint64_t final
       const block::DeviceRange none, to{target, n}, from{old.device_block, n};
       const block::DeviceRange old_sums = was_mapped ? old.extent->sum_range() : none;
       block::DeviceRange new_sums;
-      if (change.sums.in_block() && change.sums.block().device_block != last_sum_block_)
+      if (change.sums.in_block() && !change.has_sum_block &&
+          change.sums.block().device_block != last_sum_block_)
         new_sums = {change.sums.block().device_block, 1};
       RecordStarts records;
       if (inode_.rec().external_extents) records = layout_.touched_by(b, n);
@@ -406,8 +407,9 @@ std::vector<block::DeviceRange> ExtentUpdate::unused_sum_blocks() const {
   std::vector<block::DeviceRange> unused;
   for (const auto& [block, end] : batch_.old_sum_blocks) {
     const block::DeviceRange range{block, 1};
-    if (std::ranges::none_of(extents().in(end - std::min(end, meta::kSumSlots), end),
-                             [range](const meta::Extent& e) { return e.sum_range() == range; }))
+    if (std::ranges::none_of(
+            extents().in(end - std::min(end, meta::kSumSlots), end),
+            [range](const meta::Extent& e) { return !e.borrowed() && e.sum_range() == range; }))
       block::append_range(unused, range);
   }
   return unused;

@@ -52,7 +52,8 @@ class ExtentUpdate {
   void carry_receipts(std::uint64_t round, bool whole);
   void truncate(std::uint64_t new_size);
   // `changes` are sorted and disjoint. A change to a block's present location only sets its flags
-  // and sums. The sum blocks of the changes are allocated, and not published yet.
+  // and sums, unless the block is borrowed: then the caller has adopted it. The sum blocks of the
+  // changes are allocated, and not published yet.
   void apply(std::span<const MapChange> changes, std::uint64_t final_size);
   // Commits the rest, and with `force` even an unchanged map.
   void finish(std::uint64_t final_size, bool force);

@@ -324,11 +324,13 @@ Amount FileWriter::quota_of(const InodeState& inode, const Plan& plan, SpaceDema
 
 // Succeeds if the blocks are reserved, or if the demand has fallen meanwhile.
 Result<void> FileWriter::reserve(const InodeRef& inode, Plan& plan, SpaceDemand demand) {
+  const auto is_pinned = [&] {
+    const std::uint64_t first = plan.old_tail.value_or(plan.first);
+    return d_.space.any_pinned(mapped_ranges(*inode, first, std::max(plan.end, first + 1)));
+  };
   if (demand.blocks > demand.growth &&
       d_.space.unreserved_blocks() < demand.blocks + d_.space.overwrite_reserve()) {
-    const std::uint64_t first = plan.old_tail.value_or(plan.first);
-    ETCFS_TRY(demand.frees_nothing,
-              d_.space.any_pinned(mapped_ranges(*inode, first, std::max(plan.end, first + 1))));
+    ETCFS_TRY(demand.frees_nothing, is_pinned());
   }
   const Result<void> admitted = d_.ledger.admit(plan.reservation, inode, demand);
   if (admitted || admitted.error() != Reason::kNoSpace) return admitted;
@@ -339,7 +341,12 @@ Result<void> FileWriter::reserve(const InodeRef& inode, Plan& plan, SpaceDemand 
       ranges = d_.policy.writable_by_owner(*inode, *plan.old_tail, *plan.old_tail + 1);
     if (!ranges.empty()) ETCFS_CHECK(d_.space.request_arenas(ranges));
   }
-  return demand_of(*inode, plan).blocks < demand.blocks ? Result<void>() : admitted;
+  const auto has_fallen = [&] {
+    return demand_of(*inode, plan).blocks < demand.blocks ||
+           (demand.frees_nothing && !is_pinned().value_or(true));
+  };
+  if (has_fallen() || d_.host.make_room(inode->rec().volume)) return {};
+  return has_fallen() ? Result<void>() : admitted;  // a release may have ended in between
 }
 
 // --- The phase that does not block
