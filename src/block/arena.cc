@@ -1,7 +1,7 @@
 // How runs are found: word by word, with the count of free blocks per chunk to jump over chunks
 // that are full or empty. A search that fails learns the longest run; that stays an upper bound
-// (run_bound_) until a longer run is given back, so a fragmented arena is not searched again and again
-// in vain.
+// (run_bound_) until a longer run is given back, so a fragmented arena is not searched again and
+// again in vain.
 #include "block/arena.h"
 
 #include <algorithm>
@@ -209,7 +209,6 @@ DeviceRange ArenaMap::take_run(std::uint64_t blocks) {
   move_cursor(run.at + blocks);
   return take(run.at, blocks);
 }
-
 
 void ArenaMap::extend(std::uint64_t blocks) {
   const std::uint64_t had = span_.blocks;

@@ -89,7 +89,7 @@ class ArenaMap {
   }
   // How many leading blocks of `range` are all pinned, or all not.
   std::uint64_t uniformly_pinned(DeviceRange range) const;
-  std::uint64_t retained_blocks() const { return retained_count_; }  // pinned or held, and not published
+  std::uint64_t retained_blocks() const { return retained_count_; }  // pinned or held, unpublished
   bool all_withheld(DeviceRange range) const;  // nothing but pins keeps the blocks from being free
   void adopt(DeviceRange range);               // gives withheld blocks out; they stay pinned
 

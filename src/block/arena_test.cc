@@ -202,7 +202,7 @@ TEST(ArenaMap, RandomUseAgreesWithAnArray) {
           const std::uint64_t best = longest();
           if (best == 0) break;
           DeviceRange r;
- while (r.blocks == 0) r = map.take_run(std::min(want, map.run_bound()));
+          while (r.blocks == 0) r = map.take_run(std::min(want, map.run_bound()));
           ASSERT_EQ(r.blocks, std::min(want, best));
           got(r);
           break;

@@ -12,10 +12,10 @@
 #include "block/space/arena_releaser.h"
 #include "block/space/evacuation.h"
 #include "block/space/pin_keeper.h"
-#include "block/space/snapshot_abort.h"
 #include "block/space/run_supplier.h"
-#include "block/space/summary_watch.h"
+#include "block/space/snapshot_abort.h"
 #include "block/space/space_requester.h"
+#include "block/space/summary_watch.h"
 #include "block/space/watch_throttle.h"
 #include "meta/recovering_watch.h"
 #include "meta/schema/features.h"
@@ -114,7 +114,8 @@ void Space::Impl::background() {
     const auto locked = ownership.lock();
     (void)discarder.discard_due(
         [this] { return requester.awaited_blocks() > 0 || queue.head() || !session.usable(); });
-    releaser.release_idle(requester.awaited_blocks(), [this](const OwnedArena& arena) { return runs.needs(arena); });
+    releaser.release_idle(requester.awaited_blocks(),
+                          [this](const OwnedArena& arena) { return runs.needs(arena); });
   }
 }
 
@@ -236,10 +237,12 @@ void Space::give_back() {
 
 // --- Reservations
 
-Result<void> Space::Impl::reserve(std::uint64_t blocks, std::uint64_t headroom, SpaceRequester::From from) {
+Result<void> Space::Impl::reserve(std::uint64_t blocks, std::uint64_t headroom,
+                                  SpaceRequester::From from) {
   while (true) {
     if (geometry.wrong_device()) return Reason::kWrongDevice;
-    if (!allocator.try_reserve(blocks + headroom)) ETCFS_CHECK(requester.reserve(blocks + headroom, from));
+    if (!allocator.try_reserve(blocks + headroom))
+      ETCFS_CHECK(requester.reserve(blocks + headroom, from));
     allocator.unreserve(headroom);
     note_request(blocks);
     if (blocks >= kLargeRequestBlocks) runs.await_runs();
@@ -364,10 +367,7 @@ void Space::want_arenas(std::span<const DeviceRange> ranges, Want how) {
   (void)impl_->ownership.claim_inherited(ranges);  // the data may have no reservation
 }
 Result<std::set<std::pair<NodeName, Epoch>>> Space::arena_owners() {
-  ETCFS_CHECK(impl_->directory.refresh());
-  std::set<ArenaDirectory::Owner> owners;
-  for (const auto& [owner, holdings] : impl_->directory.owners()) owners.insert(owner);
-  return owners;
+  return impl_->directory.read_owners();
 }
 bool Space::handing_over() const { return impl_->releaser.handing_over(); }
 Result<std::uint64_t> Space::trim() { return impl_->releaser.trim(); }
@@ -396,12 +396,7 @@ Result<std::uint64_t> Space::start_emptying(unsigned percent) {
 std::uint64_t Space::stop_emptying() { return impl_->allocator.stop_evacuating(); }
 
 DeviceRange Space::emptied_part(DeviceRange range) const {
-  DeviceRange found;
-  impl_->geometry.for_each_part({&range, 1}, [&](ArenaNo n, DeviceRange part) {
-    const OwnedArena* arena = impl_->allocator.find(n);
-    if (found.blocks == 0 && arena && arena->evacuating && !arena->map.has_pins()) found = part;
-  });
-  return found;
+  return evacuated_part(impl_->geometry, impl_->allocator, range);
 }
 
 // --- Snapshots
@@ -435,7 +430,8 @@ bool Space::snapshot_protects(DeviceRange& range, bool buffered, VolumeId volume
 void Space::withhold_frees(bool revision_known) { impl_->pins.withhold_frees(revision_known); }
 Result<void> Space::stop_withholding() { return impl_->pins.stop_withholding(); }
 Result<void> Space::reload_pins(const PinChange& change) { return impl_->pins.reload(change); }
-Result<void> Space::recount_retained(Revision since, const std::optional<std::set<ArenaNo>>& arenas) {
+Result<void> Space::recount_retained(Revision since,
+                                     const std::optional<std::set<ArenaNo>>& arenas) {
   return impl_->pins.recount_unowned(since, arenas);
 }
 Result<bool> Space::any_pinned(std::span<const DeviceRange> ranges) {
@@ -457,7 +453,8 @@ Result<bool> Space::end_snapshot(std::uint64_t growth, const std::function<bool(
 Result<SpaceTotals> Space::totals() { return impl_->summaries.totals(); }
 Result<SpaceTotals> Space::cached_totals() const { return impl_->directory.cached_totals(); }
 Result<bool> Space::cluster_has_free(std::uint64_t blocks) {
-  if (impl_->geometry.visible_blocks() == fs_blocks() && impl_->summaries.shows_plenty(blocks)) return true;
+  if (impl_->geometry.visible_blocks() == fs_blocks() && impl_->summaries.shows_plenty(blocks))
+    return true;
   return impl_->directory.cluster_has_free(blocks);
 }
 bool Space::pieces_scarce(std::uint64_t one_in) const {

@@ -214,7 +214,8 @@ class Space {
   Result<void> stop_withholding();  // after reload_pins() for the end of the creation
   // Corrects the summaries of the arenas without a live owner that have changed after `since`, and
   // are among `arenas` if that is present.
-  Result<void> recount_retained(Revision since, const std::optional<std::set<ArenaNo>>& arenas = {});
+  Result<void> recount_retained(Revision since,
+                                const std::optional<std::set<ArenaNo>>& arenas = {});
   Result<bool> any_pinned(std::span<const DeviceRange> ranges);  // in any node's arenas
   // For a write that lacks space while a snapshot is being created, and fills `growth` blocks of
   // holes. An overwrite aborts the snapshot at once, and growth first waits a while for its end.

@@ -37,6 +37,13 @@ Result<void> ArenaDirectory::refresh(std::set<ArenaNo> arenas) {
   return {};
 }
 
+Result<std::set<ArenaDirectory::Owner>> ArenaDirectory::read_owners() {
+  ETCFS_CHECK(refresh());
+  std::set<Owner> owners;
+  for (const auto& [owner, holdings] : owners_) owners.insert(owner);
+  return owners;
+}
+
 // No node deletes a summary, so the keys that were put are all changes.
 Result<Revision> ArenaDirectory::read_changes(Patience patience,
                                               std::vector<std::uint64_t>* unavailable) {

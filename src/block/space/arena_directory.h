@@ -55,6 +55,7 @@ class ArenaDirectory {
   std::uint64_t stored_records() const { return stored_records_; }
   const Record& record(ArenaNo n) const { return records_[n.v]; }
   const std::map<Owner, Holdings>& owners() const { return owners_; }  // without loaded arenas
+  Result<std::set<Owner>> read_owners();                               // the same after a refresh
   std::uint64_t free_blocks(ArenaNo n) const;
 
   // Sets the earlier epochs of this node whose device writes have provably ended.

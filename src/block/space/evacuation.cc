@@ -65,4 +65,14 @@ Result<std::uint64_t> start_evacuation(const Geometry& geometry, BlockAllocator&
   return marked;
 }
 
+DeviceRange evacuated_part(const Geometry& geometry, const BlockAllocator& allocator,
+                           DeviceRange range) {
+  DeviceRange found;
+  geometry.for_each_part({&range, 1}, [&](ArenaNo n, DeviceRange part) {
+    const OwnedArena* arena = allocator.find(n);
+    if (found.blocks == 0 && arena && arena->evacuating && !arena->map.has_pins()) found = part;
+  });
+  return found;
+}
+
 }  // namespace etcfs::block

@@ -27,4 +27,8 @@ Result<std::uint64_t> start_evacuation(const Geometry& geometry, BlockAllocator&
                                        ArenaDirectory& directory, const RequestQueue& queue,
                                        ArenaOwnership& ownership, unsigned percent);
 
+// The first part of `range` that lies in a marked arena, or an empty range.
+DeviceRange evacuated_part(const Geometry& geometry, const BlockAllocator& allocator,
+                           DeviceRange range);
+
 }  // namespace etcfs::block
