@@ -508,6 +508,8 @@ VOLUME_MUTATIONS = [
      "origin.modified == pass.origin.modified", "origin.modified >= pass.origin.modified", "ACloneThatGoesDuring"),
     ("adoption: a scan misses moved extents", "src/fs/volumes/origins/borrowed_scan.cc",
      "since{at.v + 1}", "since{at.v + 1000}", "AScanFindsExtents"),
+    ("adoption: a rejoin is overtaken", "src/fs/snapshots/snapshot_follower.cc",
+     "    if (awaits_rejoin_) return {};\n", "", "ASlowRejoinLoses"),
     ("adoption: older snapshots lose pins", "src/fs/snapshots/pin_store.cc",
      "    if (place.heir) members.push_back(place.heir->id);\n", "", "OtherSnapshotsAndBackups"),
     ("adoption: the scrubber misses an adopted sum block", "src/cluster/scrub/scan.cc",

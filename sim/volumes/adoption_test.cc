@@ -198,6 +198,37 @@ TEST(Adoption, TheFilesOfAFencedNodeStayAsTheyAreForAWhile) {
   });
 }
 
+TEST(Adoption, ASlowRejoinLosesNoWrite) {
+  scenario({.rejoin = true, .operation_limit = 60s}, [](Cluster& cluster) {
+    using Operation = meta::ControlOperation;
+    Mount &a = cluster.mount("a"), &b = cluster.mount("b");
+    meta::ControlRequest request{
+        .operation = Operation::kCreateSnapshot, .name = "s", .volume = a.create_volume("v")};
+    a.put("v/file", "old");
+    request.snapshot = a.control(request).snapshots.at(0).id;
+    request.operation = Operation::kRollbackVolume;
+    request.discard = true;
+    ASSERT_EQ(a.control(request).error, 0);
+    rt::sleep_for(1s);
+    const File file = b.open("v/file", O_RDWR);
+    ASSERT_EQ(b.write(file, 0, "new"), 0);
+    b.kv().set_partitioned(true);
+    rt::sleep_for(5s);
+    ASSERT_EQ(
+        a.control({.operation = Operation::kRemoveSnapshot, .snapshot = request.snapshot}).error,
+        0);
+    const auto delayed = std::make_shared<bool>();
+    b.host().after_read = [delayed, key = cluster.keys().inode(file.ino)](const meta::RangeOp& op) {
+      if (op.key == key && !std::exchange(*delayed, true)) rt::sleep_for(15s);
+    };
+    b.kv().set_partitioned(false);
+    b.await_rejoin(1);
+    EXPECT_TRUE(*delayed);
+    EXPECT_EQ(b.fsync(file), 0);
+    EXPECT_EQ(a.get("v/file"), "new");
+  });
+}
+
 TEST(Adoption, PinsOutlastTheReadsInFlight) {
   play(kThreeArenas, [](Scene& s) {
     TestSnapshot& origin = roll_back_to_now(s);

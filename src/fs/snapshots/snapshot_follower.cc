@@ -24,11 +24,16 @@ void SnapshotFollower::start() {
 }
 
 void SnapshotFollower::run() {
-  while (d_.reader.may_wait() && follow())
-    d_.lifecycle.wait_for_work([this] {
-      return d_.board.revision() != seen_ || freeze_ended_ ||
-             (awaited_access_ && d_.access.applied() >= *awaited_access_);
-    });
+  const auto has_work = [this] {
+    return d_.board.revision() != seen_ || freeze_ended_ ||
+           (awaited_access_ && d_.access.applied() >= *awaited_access_);
+  };
+  while (d_.reader.may_wait() && follow()) {
+    if (std::exchange(awaits_rejoin_, false))
+      d_.lifecycle.wait_for_work(kRetryPause, has_work);
+    else
+      d_.lifecycle.wait_for_work(has_work);
+  }
 }
 
 Result<void> SnapshotFollower::follow() {
@@ -71,12 +76,17 @@ Result<void> SnapshotFollower::follow() {
   ETCFS_CHECK(follow_pins(jobs, creation));
   if (creation && ready) d_.space.withhold_frees(creation->record.reading);
   if (!ready || awaited_access_ || newest <= d_.board.acknowledged()) return {};
-  // A read may still use borrowed blocks that its file has lost meanwhile.
   const auto drops_borrowed = [this](const StoredJob& job) {
     return job.kind == JobKind::kRelease && job.record.partial &&
            job.modified > d_.board.acknowledged();
   };
-  if (std::ranges::any_of(jobs, drops_borrowed)) ETCFS_CHECK(d_.space.await_earlier_io());
+  if (std::ranges::any_of(jobs, drops_borrowed)) {
+    // A file that adopts blocks now would lose the writes that this node has yet to repeat.
+    awaits_rejoin_ = d_.space.restoring() && !d_.space.resuming();
+    if (awaits_rejoin_) return {};
+    // A read may still use borrowed blocks that its file has lost meanwhile.
+    ETCFS_CHECK(d_.space.await_earlier_io());
+  }
   return d_.board.acknowledge(seen_);
 }
 

@@ -45,7 +45,7 @@ class SnapshotFollower {
   Revision seen_, reloaded_;                // revisions of the board
   std::optional<SnapshotId> unfinished_;    // its creation has stopped writes in place
   std::optional<Revision> awaited_access_;  // that AccessFollower has yet to apply
-  bool freeze_ended_ = false;
+  bool freeze_ended_ = false, awaits_rejoin_ = false;
 };
 
 }  // namespace etcfs::fs

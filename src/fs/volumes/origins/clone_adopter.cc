@@ -60,20 +60,28 @@ Result<void> CloneAdopter::enqueue(const BorrowedRecord& record) {
 Result<void> CloneAdopter::adopt_queued() {
   const auto families = std::exchange(queue_, {});
   if (std::exchange(queued_extents_, 0) == 0) return {};
-  ETCFS_TRY(const bool only_held, may_a_node_rejoin());
   return try_fan_out(d_.lifecycle.fibers(), families.size(), kAdoptingFamilies,
-                     [&](std::size_t i) { return adopt_family(families[i], only_held); });
+                     [&](std::size_t i) { return adopt_family(families[i]); });
 }
 
-// A fenced node repeats its unsynced writes only to files that nobody has changed meanwhile.
-Result<bool> CloneAdopter::may_a_node_rejoin() const {
+Result<bool> CloneAdopter::note_members() {
   const meta::Keys& keys = d_.catalog.tree_keys();
   ETCFS_TRY(const auto heartbeats, d_.catalog.list(keys.all("beat")));
-  return std::ranges::any_of(heartbeats, [&](const meta::KeyValue& stored) {
+  for (const meta::KeyValue& stored : heartbeats) {
     const auto node = keys.parse_node("beat", stored.key);
     const auto beat = meta::decode_beat(stored.value);
-    return node && beat && !d_.membership.is_current(*node, beat->epoch) &&
-           rt::now() < d_.membership.writes_over_at(*node, beat->epoch, kRejoinPatience);
+    if (!node || !beat) continue;
+    if (d_.membership.is_current(*node, beat->epoch))
+      members_.emplace_back(*node, beat->epoch);
+    else if (rt::now() < d_.membership.writes_over_at(*node, beat->epoch, kRejoinPatience))
+      return false;
+  }
+  return true;
+}
+
+bool CloneAdopter::has_lost_a_member() const {
+  return std::ranges::any_of(members_, [this](const Holder& member) {
+    return !d_.membership.is_current(member.first, member.second);
   });
 }
 
@@ -91,7 +99,7 @@ Result<CloneAdopter::Writers> CloneAdopter::read_writers(Family family) const {
 }
 
 // The node that writes a file has its lock and its extents, and needs its arenas afterwards.
-Result<void> CloneAdopter::adopt_family(const std::vector<Part>& parts, bool only_held) {
+Result<void> CloneAdopter::adopt_family(const std::vector<Part>& parts) {
   ETCFS_TRY(const Writers writers, read_writers(parts.front().ino.family()));
   for (const Part& part : parts) {
     const auto writer = std::ranges::find_if(writers, [&part](const auto& item) {
@@ -103,7 +111,7 @@ Result<void> CloneAdopter::adopt_family(const std::vector<Part>& parts, bool onl
       outcome_.next = writer->first;
       continue;
     }
-    const bool allowed = (held || !only_held) && !d_.read_only() && !d_.limits.full();
+    const bool allowed = !has_lost_a_member() && !d_.read_only() && !d_.limits.full();
     const Result<void> done = allowed ? adopt_part(part) : Reason::kBusy;
     ETCFS_CHECK(d_.reader.may_wait());
     if (!done && done.error() == Reason::kShutdown) return done;
@@ -125,9 +133,10 @@ Result<void> CloneAdopter::adopt_part(const Part& part) {
     const GatePass pass = d_.lifecycle.enter();
     if (!pass) return Reason::kShutdown;
     ETCFS_TRY(const bool possible, obtain_arenas(part, attempt == 0));
-    if (!possible) break;
+    if (!possible || has_lost_a_member()) break;
     outcome_.changed = true;
     ETCFS_TRY(const InodeRef file, d_.runner.regular_for_change(part.ino));
+    if (has_lost_a_member()) break;  // that fence may have freed the lock
     const Pin pin = d_.runner.pin(file);
     ETCFS_TRY(const bool complete, d_.io.adopt(file, part.extents));
     if (complete) return {};

@@ -32,6 +32,10 @@ class CloneAdopter {
   CloneAdopter(const Deps& deps, const OriginSurvey& survey, const meta::Job& job)
       : d_(deps), survey_(survey), job_(job) {}
 
+  // A fenced node repeats its unsynced writes only to files that nobody has changed meanwhile.
+  // Returns false if one may still do so. Otherwise the caller waits for the nodes that have
+  // rejoined, and run() stops adopting when any of the present epochs ends.
+  Result<bool> note_members();
   Result<Outcome> run();  // its changes have committed when it returns
 
  private:
@@ -44,9 +48,9 @@ class CloneAdopter {
 
   Result<void> enqueue(const BorrowedRecord& record);
   Result<void> adopt_queued();
-  Result<bool> may_a_node_rejoin() const;
+  bool has_lost_a_member() const;
   Result<Writers> read_writers(Family family) const;
-  Result<void> adopt_family(const std::vector<Part>& parts, bool only_held);
+  Result<void> adopt_family(const std::vector<Part>& parts);
   Result<void> adopt_part(const Part& part);
   // Returns whether any of the part's data can be adopted now.
   Result<bool> obtain_arenas(const Part& part, bool await_frees);
@@ -57,6 +61,7 @@ class CloneAdopter {
   std::vector<std::vector<Part>> queue_;  // by family
   std::size_t queued_extents_ = 0, unsynced_extents_ = 0;
   std::set<std::uint64_t> given_up_;  // arenas for which this pass waits no more
+  std::vector<Holder> members_;
   Outcome outcome_;
 };
 

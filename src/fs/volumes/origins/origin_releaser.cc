@@ -18,7 +18,7 @@ Result<void> OriginReleaser::release(const StoredJob& job) const {
   if (clone.kvs.empty() || !origin || !origin->record.removed) return d_.snapshots.release(job);
 
   ETCFS_CHECK(d_.board.await_acks(job.modified));
-  Pass pass{job, *origin};
+  Pass pass{job, *origin, job.record.partial};
   const Result<bool> ended = run(pass);
   if (ended) return *ended ? finish(pass) : Result<void>();
   if (ended.error() == Reason::kCorrupt)
@@ -37,9 +37,10 @@ Result<bool> OriginReleaser::run(Pass& pass) const {
   pass.cost = survey.cost();
   ETCFS_TRY(const bool adoptable, survey.find_adoptable(d_.catalog));
   if (adoptable) {
-    ETCFS_TRY(const auto outcome, CloneAdopter(d_.adopter, survey, pass.job.record).run());
+    ETCFS_TRY(const auto outcome, adopt(pass.job, survey));
     if (outcome.next) {
       meta::Job next = pass.job.record;
+      next.partial = pass.repeated;
       next.adopters.push_back(next.owner);
       std::tie(next.owner, next.owner_epoch) = *outcome.next;
       ETCFS_CHECK(store(pass.job, next));
@@ -54,6 +55,15 @@ Result<bool> OriginReleaser::run(Pass& pass) const {
   return drop_unused(pass, survey);
 }
 
+Result<CloneAdopter::Outcome> OriginReleaser::adopt(StoredJob& job,
+                                                    const OriginSurvey& survey) const {
+  CloneAdopter adopter(d_.adopter, survey, job.record);
+  ETCFS_TRY(const bool allowed, adopter.note_members());
+  if (!allowed) return CloneAdopter::Outcome{.complete = false};
+  ETCFS_CHECK(await_nodes(job));
+  return adopter.run();
+}
+
 Result<bool> OriginReleaser::drop_unused(Pass& pass, const OriginSurvey& survey) const {
   const SnapshotId id = pass.job.number;
   // The borrowed blocks only become fewer, so the same number means the same blocks.
@@ -65,8 +75,7 @@ Result<bool> OriginReleaser::drop_unused(Pass& pass, const OriginSurvey& survey)
   if (std::cmp_not_equal(survey.data_blocks(), origin.usage.blocks) &&
       !std::ranges::all_of(survey.clones(), &OriginSurvey::Clone::removed))
     ETCFS_CHECK(survey.check_no_other_clone(d_.catalog, id));
-  const bool first_attempt = !pass.job.record.partial;
-  ETCFS_CHECK(await_readers(pass.job));
+  ETCFS_CHECK(await_nodes(pass.job));
   std::size_t clones = survey.clones().size();
   for (const OriginSurvey::Clone& clone : survey.clones()) {
     if (!is_done(clone)) continue;
@@ -83,7 +92,7 @@ Result<bool> OriginReleaser::drop_unused(Pass& pass, const OriginSurvey& survey)
   ETCFS_TRY(auto arenas, d_.pins.keep_only(pass.job, origin.volume, survey.super(),
                                            [&survey](auto part) { return survey.borrowed(part); }));
   ETCFS_TRY(const auto unsettled, d_.board.read(JobKind::kSettle, id));
-  if (first_attempt && !unsettled) pass.arenas = std::move(arenas);
+  if (!pass.repeated && !unsettled) pass.arenas = std::move(arenas);
   pass.kept_blocks = survey.borrowed_blocks();
   return true;
 }
@@ -92,8 +101,9 @@ Result<void> OriginReleaser::store(const StoredJob& job, const meta::Job& record
   return d_.board.commit(job, {.success = {meta::PutOp{d_.board.key(job), meta::encode(record)}}});
 }
 
+// Each node first ends its earlier reads, and its rejoin.
 // The job's new revision also voids the transactions of earlier attempts.
-Result<void> OriginReleaser::await_readers(StoredJob& job) const {
+Result<void> OriginReleaser::await_nodes(StoredJob& job) const {
   job.record.partial = true;
   ETCFS_CHECK(store(job, job.record));
   ETCFS_TRY(const auto stored, d_.board.read(job.kind, job.number));
@@ -136,8 +146,7 @@ Result<void> OriginReleaser::finish(const Pass& pass) const {
     txn.success.emplace_back(meta::PutOp{d_.board.key(pass.job), meta::encode(next)});
   next.partial = true;
   next.arenas = pass.arenas;
-  // An earlier attempt may have removed pins too.
-  if (pass.job.record.partial)
+  if (pass.pins_changed || pass.repeated)
     txn.success.emplace_back(meta::PutOp{keys_.job(JobKind::kSettle, id), meta::encode(next)});
   if (!pass.complete) d_.scheduler.want(id);
   return d_.board.commit(pass.job, std::move(txn));

@@ -30,6 +30,7 @@ class OriginReleaser {
   struct Pass {
     StoredJob job;
     volume::Stored<meta::Snapshot> origin;  // at the start
+    bool repeated = false;                  // an earlier attempt may have removed pins
     std::uint64_t cost = 0;
     bool complete = true;
     bool pins_changed = false;
@@ -40,8 +41,9 @@ class OriginReleaser {
   // Returns false if the job continues, on this node or another.
   Result<bool> run(Pass& pass) const;
   Result<bool> drop_unused(Pass& pass, const OriginSurvey& survey) const;  // likewise
+  Result<CloneAdopter::Outcome> adopt(StoredJob& job, const OriginSurvey& survey) const;
   Result<void> store(const StoredJob& job, const meta::Job& record) const;
-  Result<void> await_readers(StoredJob& job) const;
+  Result<void> await_nodes(StoredJob& job) const;
   Result<void> detach(SnapshotId origin, VolumeId clone) const;
   Result<void> finish(const Pass& pass) const;
 
