@@ -48,7 +48,8 @@ TEST(Forwarding, ResumesAfterABurstWithASlowEtcd) {
     const int rounds = step == 40 && process == "n0" ? 200 : 1;
     for (int round = 0; round < rounds; ++round) churn(mount, process, step);
   };
-  EXPECT_LE(run_pattern(3, 5ms, with_slow_etcd(work), 600).handoffs, 0.02);
+  // The measurement must begin after the burst, which lasts for up to 600 steps of each node.
+  EXPECT_LE(run_pattern(3, 5ms, with_slow_etcd(work), 1200).handoffs, 0.02);
 }
 
 // Each change waits for the turns of all other nodes, which takes longer than the policy's window.

@@ -239,6 +239,7 @@ struct Writers {
   std::array<Nanos, 2> pauses;
   Operate operate;
   int flags = O_RDWR;
+  fs::Forwarding forwarding = fs::Forwarding::kAutomatic;
 };
 struct Throughput {
   double per_second = 0;
@@ -249,7 +250,8 @@ struct Throughput {
 // A busy process is preempted for 2 ms every 100 operations or so.
 Throughput measure(unsigned nodes, const Writers& writers, std::uint64_t file_bytes = 0) {
   Throughput out;
-  scenario({}, [&](Cluster& cluster) {
+  const auto configure = [&](daemon::NodeConfig& c) { c.fs.forwarding = writers.forwarding; };
+  scenario({.configure = configure}, [&](Cluster& cluster) {
     Mount& a = cluster.mount("a");
     const std::array mounts{&a, nodes == 2 ? &cluster.mount("b") : &a};
     a.put("f", std::string(file_bytes, 'x'));
@@ -307,6 +309,7 @@ TEST(SharedFile, DirectWritesToSeparateRegionsGetLongTurns) {
   expect_long_turns({{100us, 100us}, rewrite, O_RDWR | O_DIRECT}, 4 * kMiB, 0.4);
 }
 
+// A forwarding service would end the turns, and its start can take 25 ms (kGuardedGrantCheck).
 TEST(SharedFile, PacedWriterWaitsNoLongerThanAnOrdinaryTurn) {
   for (const Nanos other : {5000us, 100us}) {
     std::array<bool, 2> done{};
@@ -315,7 +318,8 @@ TEST(SharedFile, PacedWriterWaitsNoLongerThanAnOrdinaryTurn) {
       done[me] = me == 0 ? n == 20 : done[0];
       return !done[me];
     };
-    const Throughput two = measure(2, {{5ms, other}, append, O_WRONLY | O_APPEND});
+    const Throughput two =
+        measure(2, {{5ms, other}, append, O_WRONLY | O_APPEND, fs::Forwarding::kOff});
     EXPECT_LT(two.longest[0], other == 5ms ? 8ms : 48ms);
     EXPECT_LT(two.longest[1], 8ms) << "the paced writer returns the lock at once";
   }
