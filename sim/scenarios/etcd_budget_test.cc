@@ -90,6 +90,22 @@ TEST(EtcdBudget, AnotherNodeOverwritesInPlaceOnAFullEtcd) {
   });
 }
 
+TEST(EtcdBudget, MappedPagesAreAcceptedWhenTheLeaseEnds) {
+  on_small_etcd([](Cluster& cluster) {
+    Mount& a = cluster.mount("a");
+    const File file = a.open("image", O_RDWR | O_CREAT);
+    ASSERT_EQ(a.truncate(file, kGiB), 0);
+    ASSERT_EQ(write_block(a, file, 0) + a.fsync(file), 0);
+    cluster.etcd().pad_to(0.9);
+    cluster.etcd().restrict_clients(1000s);
+    rt::sleep_for(1100ms);
+    a.kv().set_partitioned(true);
+    for (std::uint64_t n = 1; n < 500; ++n)
+      ASSERT_EQ(write_block(a, file, 100 * n, {.writeback = true}), 0);
+    a.crash();
+  });
+}
+
 TEST(EtcdBudget, HistoryDelaysChangesAndRefusesNone) {
   for (const bool restricted : {false, true})
     on_small_etcd([restricted](Cluster& cluster) {

@@ -136,6 +136,7 @@ struct EtcdCare::Impl {
   const Membership* const membership;
 
   EtcdCareOptions options;            // with the reported quota
+  std::uint64_t real_quota = options.quota_bytes;
   std::uint64_t used = 0;             // bytes in use, as of the last look
   std::uint64_t lowest = UINT64_MAX;  // since the last compaction
   std::uint64_t grown = 0;            // see Sample
@@ -175,7 +176,8 @@ void EtcdCare::Impl::poll() {
   note_corruption(*status);
   if (status->quota_bytes != 0 || asked >= next_quota_look) {
     next_quota_look = asked + kQuotaInterval;
-    options.quota_bytes = effective_quota(kv, *status, options, rt::now() + kDeadline / 2);
+    real_quota = effective_quota(kv, *status, {.quota_bytes = real_quota}, rt::now() + kDeadline / 2);
+    if (options.use_reported_quota) options.quota_bytes = real_quota;
   }
   if (status->db_bytes > 0)
     note_size(*status, asked);
@@ -247,10 +249,10 @@ void EtcdCare::Impl::note_cannot_compact() {
       "--external-compaction");
 }
 
-// If the size was known before, work first waits for it to be readable again.
+// Work first waits for the size to be readable, and longer if it has been before.
 void EtcdCare::Impl::note_sizeless() {
   if (!sizeless_since) sizeless_since = rt::now();
-  if (used > 0 && rt::now() < *sizeless_since + kMetricsPatience) return;
+  if (rt::now() < *sizeless_since + (used > 0 ? kMetricsPatience : kDeadline)) return;
   used = 0;
   requested_in.reset();
   budget.note_unmeasurable();
@@ -267,11 +269,12 @@ void EtcdCare::Impl::note_size(const meta::Kv::Status& s, Time asked) {
       {.asked = asked,
        .used_bytes = static_cast<std::uint64_t>(s.db_used_bytes > 0 ? s.db_used_bytes : s.db_bytes),
        .file_bytes = static_cast<std::uint64_t>(s.db_bytes),
-       .quota_bytes = options.quota_bytes,
+       .quota_bytes = real_quota,
        .member = s.member,
        .revision = s.revision,
        .alarm = alarmed,
-       .external_compaction = membership && !can_compact()},
+       .external_compaction = membership && !can_compact(),
+       .configured_quota_bytes = options.quota_bytes},
       membership ? membership->members().size() : kToolWriters);
   grown += size.used_bytes() - std::min(size.used_bytes(), used);
   used = size.used_bytes();
@@ -346,7 +349,7 @@ void EtcdCare::Impl::compact(const meta::Kv::Status& s) {
 }
 
 void EtcdCare::Impl::compact_to(Revision target) {
-  const std::uint64_t quota = options.quota_bytes, room = quota - std::min(quota, used);
+  const std::uint64_t quota = real_quota, room = quota - std::min(quota, used);
   const bool staged = room > 0 && room < kLargestCopy && !alarmed;
   for (const Time end = rt::now() + 2 * kDeadline; rt::now() < end;) {
     const Revision next =

@@ -256,7 +256,7 @@ struct Components : private FileHost {
  private:
   Time lease_end() const override { return d.membership.deadline(); }
   bool is_open(Ino ino) const override { return opens.is_open(ino); }
-  bool metadata_is_full() const override { return limits.full(); }
+  bool metadata_is_full() const override { return limits.full_of_records(); }
   double etcd_fill() const override { return limits.etcd_fill(); }
   std::uint64_t etcd_writeback_bytes() const override { return limits.writeback_bytes(); }
   Result<void> may_change(VolumeId id) const override { return access.may_change(id); }

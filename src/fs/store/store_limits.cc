@@ -5,6 +5,10 @@
 
 namespace etcfs::fs {
 
+bool StoreLimits::full_of_records() const {
+  return d_.etcd && d_.etcd->budget().size().full_of_records();
+}
+
 double StoreLimits::etcd_fill() const { return d_.etcd ? d_.etcd->budget().live_fill() : 0; }
 
 std::uint64_t StoreLimits::writeback_bytes() const {

@@ -25,6 +25,7 @@ class StoreLimits {
   std::uint64_t etcd_quota() const {
     return d_.etcd ? d_.etcd->quota_bytes() : cluster::EtcdCareOptions().quota_bytes;
   }
+  bool full_of_records() const;           // history only slows writes down
   double etcd_fill() const;               // the part of the quota that live records take
   std::uint64_t writeback_bytes() const;  // that dirty data may need in etcd
   // Blocks until etcd has room for work outside the commit stream, or fails with kMetadataFull.

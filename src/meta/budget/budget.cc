@@ -69,6 +69,7 @@ void Budget::note_unmeasurable() {
 }
 
 double Budget::live_fill() const {
+  if (is_unlimited()) return size_.full() ? kFullFill : 0;
   return static_cast<double>(size_.live_bytes()) /
          static_cast<double>(std::max<std::uint64_t>(1, size_.last().quota_bytes));
 }
@@ -80,10 +81,13 @@ bool Budget::is_unlimited() const {
 }
 
 // Until etcd is full, all new work has the same limit, so that none crowds out the creation of
-// files. From then on, a creation only has to get as far as its refusal.
+// files. From then on, a creation only has to get as far as its refusal. A node that starts on a
+// database that may be full overwrites and deletes without waiting for its first cycle.
 Work Budget::level_of(Work work) const {
   if (work >= Work::kAccepted) return work;
   if (phase_ == Phase::kRecovering) return Work::kAccepted;
+  const bool began_full = size_.cycles() == 1 && size_.cycle_begin_bytes() >= size_.part(kFullFill);
+  if (work >= Work::kOverwrite && began_full) return work;
   if (!size_.full()) return Work::kCreation;
   return work == Work::kCreation ? Work::kDeletion : work;
 }
@@ -101,14 +105,16 @@ std::uint64_t Budget::limit_bytes(Work level) const {
 // Without a compaction on demand, half of the room is there at once and the rest over a whole
 // cycle, so that work slows down instead of stopping for minutes. The cycles of nodes differ, so
 // each keeps a trickle of its own.
-std::uint64_t Budget::room_bytes(Work level) const {
+std::uint64_t Budget::room_bytes(Work work) const {
+  const Work level = level_of(work);
   const std::uint64_t limit = limit_bytes(level), used = size_.used_bytes();
   if (used >= limit) return 0;
   const Nanos left = size_.cycle_begin() + kExternalCycle - size_.last().asked;
   if (!size_.last().external_compaction || left <= 0s) return limit - used;
   std::uint64_t begin = size_.cycle_begin_bytes();
   if (level != Work::kCreation) begin = std::max(begin, size_.part(kFullFill));
-  const std::uint64_t withheld = (limit - std::min(limit, begin)) / 2 *
+  const std::uint64_t divisor = work == Work::kDeletion ? 4 : 2;  // writers do not slow them down
+  const std::uint64_t withheld = (limit - std::min(limit, begin)) / divisor *
                                  static_cast<std::uint64_t>(left / 1ms) / (kExternalCycle / 1ms);
   const bool trickles = level >= Work::kAccepted || size_.last().asked >= next_trickle_;
   return std::max(limit - std::min(limit, used + withheld), trickles ? (limit - used) / 512 : 0);
@@ -122,7 +128,7 @@ std::uint64_t Budget::share_bytes(Work work) const {
   if (quota == 0) return kFirstShareBytes;
   const std::uint64_t beyond_file = quota - std::min(quota, size_.last().file_bytes);
   const std::uint64_t most = std::clamp(beyond_file / 4, quota / 64, quota / 16);
-  return (std::min(room_bytes(level_of(work)) / 2, most) + writers_ - 1) / writers_;
+  return (std::min(room_bytes(work) / 2, most) + writers_ - 1) / writers_;
 }
 
 // Under the alarm, an operation waits for the lease instead, where a soft mount can time out.

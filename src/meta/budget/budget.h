@@ -64,7 +64,7 @@ class Budget {
   bool is_unlimited() const;
   Work level_of(Work work) const;
   std::uint64_t limit_bytes(Work level) const;
-  std::uint64_t room_bytes(Work level) const;
+  std::uint64_t room_bytes(Work work) const;
   void delay_trickle(std::uint64_t sent_bytes);
   bool needs_sample() const;
 

@@ -36,7 +36,32 @@ TEST(Budget, ANodeThatStartsOnAnOverfullEtcdCanCommitAndRefusesNothingUnmeasured
   Budget budget;
   budget.note(sample_at(0s, 98), 1);
   EXPECT_EQ(budget.share_bytes(Work::kCommit), 500U);
+  EXPECT_EQ(budget.share_bytes(Work::kDeletion), 250U);
+  EXPECT_EQ(budget.share_bytes(Work::kCreation), 0U);
   EXPECT_FALSE(budget.refuses(Work::kRewrite));
+}
+
+TEST(Budget, AConfiguredQuotaBelowTheRealOneOnlyEndsCreation) {
+  Budget budget;
+  for (const Nanos time : {0s, 2s}) {
+    SizeSample sample = sample_at(time, 50);
+    sample.configured_quota_bytes = 50'000;
+    budget.note(sample, 1);
+    budget.size().note_compacted();
+  }
+  EXPECT_TRUE(budget.size().full());
+  EXPECT_EQ(budget.live_fill(), 0.5);
+  EXPECT_TRUE(budget.admits(Work::kOverwrite));
+}
+
+TEST(DatabaseSize, HistoryAfterAnEarlierCompactionIsNotLive) {
+  DatabaseSize size;
+  size.note(sample_at(0s, 83));
+  size.note(sample_at(1s, 75));
+  size.note(sample_at(2s, 83));
+  size.note_compacted();
+  size.note(sample_at(4s, 83));
+  EXPECT_EQ(size.live_bytes(), 75'000U);
 }
 
 TEST(DatabaseSize, WhatWasWrittenDuringACycleIsNotLive) {

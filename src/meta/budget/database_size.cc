@@ -18,7 +18,10 @@ constexpr Nanos kExternalPatience = 3s;
 }  // namespace
 
 std::uint64_t DatabaseSize::part(double fill) const {
-  return static_cast<std::uint64_t>(static_cast<double>(last_.quota_bytes) * fill);
+  const std::uint64_t quota = fill < kReserveFill
+                                  ? std::min(last_.quota_bytes, last_.configured_quota_bytes)
+                                  : last_.quota_bytes;
+  return static_cast<std::uint64_t>(static_cast<double>(quota) * fill);
 }
 
 bool DatabaseSize::is_small() const { return used_bytes() <= part(kSmallFill); }
@@ -63,7 +66,9 @@ void DatabaseSize::restart_cycle() {
 void DatabaseSize::advance_cycle() {
   const std::uint64_t used = used_bytes();
   if (!cycle_.end) {
-    cycle_.peak_bytes = std::max(cycle_.peak_bytes, used);
+    // Earlier compactions may intervene. A sum of all increases would also count etcd's jitter.
+    cycle_.trough_bytes = std::min(cycle_.trough_bytes, used);
+    cycle_.rise_bytes = std::max(cycle_.rise_bytes, used - cycle_.trough_bytes);
     if (last_.revision < cycle_.revision) restart_cycle();  // etcd was restored from a backup
     return;
   }
@@ -72,8 +77,8 @@ void DatabaseSize::advance_cycle() {
     cycle_.end = std::max<Time>(*cycle_.end, last_.asked + kShrinkingPause);
   }
   if (last_.asked < *cycle_.end) return;
-  const std::uint64_t written = cycle_.peak_bytes - cycle_.begin_bytes;
-  live_bytes_ = assumed_live_bytes_ = cycle_.least_bytes - std::min(cycle_.least_bytes, written);
+  const std::uint64_t kept = cycle_.least_bytes - std::min(cycle_.least_bytes, cycle_.rise_bytes);
+  live_bytes_ = assumed_live_bytes_ = std::min(kept, cycle_.trough_bytes);
   ++cycles_;
   restart_cycle();
 }

@@ -18,7 +18,8 @@ struct SizeSample {
   std::uint64_t member = 0;  // each member has its own file
   Revision revision;
   bool alarm = false;
-  bool external_compaction = false;  // the next one may be minutes away
+  bool external_compaction = false;                   // the next one may be minutes away
+  std::uint64_t configured_quota_bytes = UINT64_MAX;  // a smaller one only ends creation earlier
 };
 
 // A compaction goes through the whole database.
@@ -43,7 +44,8 @@ class DatabaseSize {
   std::uint64_t assumed_live_bytes() const { return assumed_live_bytes_; }
   // The least size since the first sample, an alarm or a defragmentation.
   std::uint64_t initial_bytes() const { return initial_bytes_; }
-  bool full() const;
+  bool full() const;  // perhaps only of history, if this node cannot compact
+  bool full_of_records() const { return full_of_records_; }
 
   std::uint64_t cycles() const { return cycles_; }
   Time cycle_begin() const { return cycle_.begin; }
@@ -53,7 +55,7 @@ class DatabaseSize {
   struct Cycle {
     Time begin{};
     Revision revision;
-    std::uint64_t begin_bytes = 0, peak_bytes = 0, least_bytes = 0;
+    std::uint64_t begin_bytes = 0, trough_bytes = 0, rise_bytes = 0, least_bytes = 0;
     std::optional<Time> end;  // set once the revision is compacted
   };
   bool is_small() const;

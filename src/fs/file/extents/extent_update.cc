@@ -422,7 +422,6 @@ void ExtentUpdate::pause() {
     queued_bytes_ = 0;
     (void)records_.stream.sync();
   }
-  if (inode_.gone()) (void)records_.stream.wait_room(meta::Work::kDeletion);
   (void)records_.stream.wait_room();
 }
 

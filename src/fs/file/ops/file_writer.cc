@@ -255,9 +255,12 @@ Result<void> FileWriter::prepare(const InodeRef& inode, Plan& plan) {
     if (plan.remaps && metadata_full() && !plan.fits_full_etcd(etcd_fill())) {
       // The owner of an arena needs no extent to write in place.
       const auto ranges = d_.policy.writable_by_owner(*inode, plan.first, plan.end);
-      if (!ranges.empty() && demand.growth == 0) ETCFS_CHECK(d_.space.request_arenas(ranges));
-      if (demand_of(*inode, plan).blocks >= demand.blocks) return Reason::kMetadataFull;
-      continue;
+      if (ranges.empty() || demand.growth > 0 || demand.blocks == 0) return Reason::kMetadataFull;
+      if (!plan.mapped) {  // otherwise write() asks for the arenas without waiting
+        ETCFS_CHECK(d_.space.request_arenas(ranges));
+        if (demand_of(*inode, plan).blocks >= demand.blocks) return Reason::kMetadataFull;
+        continue;
+      }
     }
     if (const Amount quota = quota_of(*inode, plan, demand);
         !d_.ledger.within_quota(*inode, quota)) {

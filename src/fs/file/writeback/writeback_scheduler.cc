@@ -145,6 +145,11 @@ Result<void> WritebackScheduler::wait_for_room(const InodeRef& inode, std::size_
     const rt::WaitScope wait_scope(rt::WaitCause::kWriteback);
     d_.work.notify_all();
     if (d_.buffer.wait_for_progress(rt::now() + kStallTimeout, may_write)) continue;
+    // Only etcd lacks room. A round could block beyond the lease, and keep a mapped page readable.
+    if (d_.buffer.bytes() + bytes <= d_.buffer.limit_bytes()) {
+      if (stopped_ || is_being_released(*inode)) return {};
+      continue;
+    }
     if (is_being_released(*inode)) {
       write_released_family(inode->ino.family());
     } else {
