@@ -218,5 +218,34 @@ TEST(LargeDirectory, TrimmingKeepsUncommittedChanges) {
       /*trims=*/true);
 }
 
+TEST(LargeDirectory, ACrashLosesNoAnchor) {
+  with_crowd(60, [](Crowd& c) {
+    EXPECT_EQ(c.a.create("d/f0000a"), 0);
+    PageReader reader = c.reader();
+    ASSERT_EQ(reader.read(c.a, 3), 0);
+    c.a.crash();
+    EXPECT_EQ(c.b.create("d/y"), 0);
+    c.names.insert(c.names.begin() + 1, "f0000a");
+    EXPECT_EQ(reader.finish(c.b), c.names);
+  });
+}
+
+TEST(LargeDirectory, AKernelThatCannotEvictKeepsATrimmedFileInUse) {
+  with_crowd(
+      60,
+      [](Crowd& c) {
+        const Ino used = c.a.stat(c.path(0)).ino;
+        c.a.kernel().inodes().set_prunes(false);
+        c.a.kernel().inodes().get(used);
+        c.a.fs().add_reference(used, c.directory);
+        for (int i = 0; i < 100; ++i, rt::sleep_for(50ms))
+          EXPECT_EQ(c.a.create(fmt::format("d/n{}", i)), 0);
+        EXPECT_EQ(c.a.unlink(c.path(0)), 0);
+        rt::sleep_for(500ms);
+        EXPECT_TRUE(c.a.fs().getattr(used));
+      },
+      /*trims=*/true);
+}
+
 }  // namespace
 }  // namespace etcfs::sim

@@ -80,8 +80,9 @@ void FileTable::sweep_tombstones(StepNo committed) {
 }
 
 void FileTable::forget(const InodeState& file, bool ends_loads) {
-  // A load in flight may have read the record before this node's change.
-  if (ends_loads || file.stored_by() != StepNo{}) generation_ = next_generation();
+  // A load in flight may have read the record before this node's change, or one whose tombstone a
+  // complete table has dropped.
+  if (ends_loads || complete_ || file.stored_by() != StepNo{}) generation_ = next_generation();
   complete_ = false;
   trimmed_ = true;
   inodes_.erase(file.ino.index());

@@ -58,9 +58,10 @@ class ReplyMarks {
 
 class ReadMarks {
   friend class ReleaseGate;
-  Time replied_{};       // when a READ last filled pages
-  Time admit_until_{};   // a release waits for the READs that start before then
-  unsigned passes_ = 0;  // of the current release, over the cached pages
+  Time replied_{};         // when a READ last filled pages
+  Time admit_until_{};     // a release waits for the READs that start before then
+  unsigned passes_ = 0;    // of the current release, over the cached pages
+  bool revoking_ = false;  // that release has turned to the kernel's caches
 };
 
 // Decides when the kernel may reuse its cached listing of a directory.

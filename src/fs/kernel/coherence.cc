@@ -6,6 +6,7 @@
 
 #include "fs/file/attributes.h"
 #include "fs/kernel/parts.h"
+#include "rt/pacer.h"
 
 namespace etcfs::fs {
 namespace {
@@ -278,7 +279,7 @@ bool KernelCoherence::let_go(InodeState& file) {
       !k_.retainer.is_idle(file.ino))
     return false;
   k_.copies.invalidate_acl(file);
-  k_.references.note_unlocked(file.ino);
+  k_.references.note_uncached(file.ino);
   return true;
 }
 
@@ -302,6 +303,14 @@ void KernelCoherence::revoke(FamilyState& fam, const LockRelease& release, Dirty
   ReleaseGate::begin(fam);
   k_.inherited.invalidate_family(fam.family, !release.lowered.none());
   k_.gate.revoke(fam, release, dirty);
+  const FileModes released =
+      FileModes::combine(release.lowered, release.keep.files, [](LockMode lowered, LockMode kept) {
+        return kept == LockMode::kNone ? lowered : LockMode::kNone;
+      });
+  rt::Pacer pacer;
+  for (const meta::FileRange& range : released.ranges())
+    while (k_.references.unlock_uncached(Ino(fam.family, range.first), Ino(fam.family, range.last)))
+      pacer.step(1);
 }
 
 void KernelCoherence::note_released(FamilyState& fam, const LockRelease& release) {
@@ -315,7 +324,7 @@ void KernelCoherence::note_released(FamilyState& fam, const LockRelease& release
         k_.sizes.note_unlocked(*file);
       if (release.lowers(file->ino)) k_.shared.note_lowered(*file);
     }
-  k_.gate.wake();
+  k_.gate.end(fam);
 }
 
 // --- The mount

@@ -4,6 +4,7 @@
 #pragma once
 
 #include <cstdint>
+#include <set>
 #include <unordered_map>
 
 #include "base/ids.h"
@@ -32,10 +33,12 @@ class KernelReferences {
   void forget(Ino ino, std::uint64_t lookups) {
     const auto it = references_.find(ino);
     if (it == references_.end()) return;
-    if (it->second.lookups > lookups)
+    if (it->second.lookups > lookups) {
       it->second.lookups -= lookups;
-    else
+    } else {
       references_.erase(it);
+      uncached_.erase(ino);
+    }
   }
   // A local rename, which the kernel applies to its own entry.
   void note_renamed(Ino ino, Ino from, Ino to) {
@@ -55,6 +58,18 @@ class KernelReferences {
     if (const auto it = references_.find(ino); it != references_.end()) it->second.unlocked = true;
   }
 
+  // The file leaves the metadata cache before its lock goes, so the release will not find it there.
+  void note_uncached(Ino ino) {
+    if (references_.contains(ino)) uncached_.insert(ino);
+  }
+  // note_unlocked() for one such file in the range. False if none is left.
+  bool unlock_uncached(Ino first, Ino last) {
+    const auto it = uncached_.lower_bound(first);
+    if (it == uncached_.end() || *it > last) return false;
+    note_unlocked(uncached_.extract(it).value());
+    return true;
+  }
+
   const Reference* find(Ino ino) const {
     const auto it = references_.find(ino);
     return it == references_.end() ? nullptr : &it->second;
@@ -68,6 +83,7 @@ class KernelReferences {
 
  private:
   std::unordered_map<Ino, Reference> references_;
+  std::set<Ino> uncached_;
 };
 
 }  // namespace etcfs::fs

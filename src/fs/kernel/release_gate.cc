@@ -136,7 +136,7 @@ std::vector<InodeState*> ReleaseGate::with_copies(const LeavingFiles& files) con
 
 bool ReleaseGate::admits_read(const FamilyState& fam, Ino ino, LockMode mode) const {
   const LockRelease* release = d_.locks.release_of(fam.family);
-  return !release || rt::now() < fam.kernel.reads.admit_until_ ||
+  return !release || !fam.kernel.reads.revoking_ || rt::now() < fam.kernel.reads.admit_until_ ||
          meta::covers(release->keep.files.at(ino.index()), mode);
 }
 
@@ -144,6 +144,7 @@ void ReleaseGate::hold_back(Ino file) {
   const LockRelease* release = d_.locks.release_of(file.family());
   if (!release || meta::covers(release->keep.files.at(file.index()), d_.cache.file_lock(file)))
     return;
+  if (!d_.cache.family(file.family()).kernel.reads.revoking_) return;
   const unsigned& passes = d_.cache.family(file.family()).kernel.reads.passes_;
   const rt::WaitScope wait_scope(rt::WaitCause::kLock);
   rt::sleep_for(std::chrono::milliseconds(1 + std::min(passes, kOpenPasses)));

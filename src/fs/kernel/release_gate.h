@@ -32,7 +32,15 @@ class ReleaseGate {
   };
   explicit ReleaseGate(const Deps& deps) : d_(deps) {}
 
-  static void begin(FamilyState& fam) { fam.kernel.reads.passes_ = 0; }
+  static void begin(FamilyState& fam) {
+    fam.kernel.reads.passes_ = 0;
+    fam.kernel.reads.revoking_ = true;
+  }
+  void end(FamilyState& fam) {
+    fam.kernel.reads.passes_ = 0;
+    fam.kernel.reads.revoking_ = false;
+    wake();
+  }
   // See KernelCoherence::revoke().
   void revoke(FamilyState& fam, const LockRelease& release, DirtyFiles& dirty);
   void wake() { changed_.notify_all(); }  // at the end of a release, and after fencing

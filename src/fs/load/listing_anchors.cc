@@ -58,7 +58,8 @@ Result<std::string> ListingAnchors::name_of(Ino directory, std::uint64_t anchor)
   return name;
 }
 
-// What it passes is remembered, because a reader that seeks once may seek again.
+// What it passes is remembered, because a reader that seeks once may seek again. That never
+// displaces the anchors of other readers.
 Result<std::string> ListingAnchors::search(Ino directory, std::uint64_t anchor, Revision at) {
   const std::string prefix = d_.keys.entries(directory);
   for (meta::PagedRange pages({prefix, meta::prefix_end(prefix), kSearchPage}); !pages.done();) {
@@ -67,7 +68,10 @@ Result<std::string> ListingAnchors::search(Ino directory, std::uint64_t anchor, 
     for (const meta::KeyValue& stored : page.kvs) {
       const auto entry = meta::decode_dirent(stored.value);
       const std::string_view name = std::string_view(stored.key).substr(prefix.size());
-      if (remember(directory, entry ? entry->cookie : 0, name) == anchor) return std::string(name);
+      const std::uint64_t cookie = entry ? entry->cookie : 0;
+      const bool found = anchor_of(cookie, name) == anchor;
+      if (found || bytes_ < kAnchorMemory / 2) remember(directory, cookie, name);
+      if (found) return std::string(name);
     }
   }
   return Reason::kStale;

@@ -25,7 +25,13 @@ Result<bool> PagedListing::run(Attempt& a, FamilyState& dir) {
     a.need_task([this, self] { return find_start(self); });
     return Reason::kRetry;
   }
-  const std::string start = next_.value_or("");
+  if (!next_) {
+    // The cookie of an entry that a crash loses is given out again, so it must not be an anchor.
+    next_.emplace();
+    a.need_commit(dir.dir()->stored_by());
+    return Reason::kRetry;
+  }
+  const std::string start = *next_;
   const bool cached = a.entries_from(dir, start);
   // An entry that was created since the listing began is left out, and a damaged one is not.
   const auto cookie_of = [&dir](const DirEntry& entry) {
