@@ -6,6 +6,7 @@
 #include <utility>
 
 #include "base/log.h"
+#include "meta/schema/volume_keys.h"
 
 namespace etcfs::block {
 namespace {
@@ -266,6 +267,15 @@ Result<void> ArenaOwnership::recover() {
     if (summary.owner.empty() || !claimable(n)) continue;
     std::set<ArenaNo>& list = summary.owner_epoch == session_.epoch() ? inherited_ : earlier;
     list.insert(list.end(), n);
+  }
+  // A settle job from before the join neither waits for this epoch nor recounts its arenas.
+  std::set<ArenaNo> retaining = earlier;
+  std::erase_if(retaining,
+                [this](ArenaNo n) { return directory_.record(n).summary.retained_blocks == 0; });
+  if (!retaining.empty()) {
+    const std::string jobs = meta::VolumeKeys(session_.keys()).jobs(meta::JobKind::kSettle);
+    ETCFS_TRY(const meta::RangeReply settling, session_.read(first_key(jobs, jobs)));
+    if (!settling.kvs.empty()) ETCFS_CHECK(claim_each(std::move(retaining)));
   }
   while (!earlier.empty()) {
     ETCFS_TRY(const auto owned, swap_owners(take_batch(earlier, session_.batch_size())));

@@ -4,6 +4,7 @@
 #include "block/summary_scan.h"
 #include "meta/schema/features.h"
 #include "meta/schema/free_map.h"
+#include "meta/schema/volume_keys.h"
 #include "tests/fixtures/space_test_bed.h"
 
 namespace etcfs::block::test {
@@ -75,6 +76,19 @@ TEST(ManyArenas, AMountAfterACrashAndAnUnmountWorkInBatches) {
     ASSERT_TRUE(a.stream.sync());
     EXPECT_LE(a.kv.requests_sent(), 35U);
     EXPECT_EQ(arenas_with_an_owner(w), 0U);
+  });
+}
+
+TEST(ManyArenas, AMountDuringASettleJobRecountsItsArenas) {
+  with_arenas(21, [](World& w) {
+    store_arenas(w, 20, {"a", w.raise_epoch("a"), 0, kBlocks});
+    const meta::PutOp job{meta::VolumeKeys(kKeys).job(meta::JobKind::kSettle, meta::kFirstSnapshot),
+                          meta::encode(meta::Job{"b", Epoch{1}})};
+    ASSERT_TRUE(w.server.txn({.success = {job}}).done());
+    Node a(w, "a");
+    a.start({Epoch{1}});
+    rt::sleep_for(2s);
+    EXPECT_EQ(a.space.totals()->retained_blocks, 0U);
   });
 }
 
