@@ -56,7 +56,7 @@ inline void CacheEvictor::run() {
       if (!fam->pins.any() && !d_.cache.is_releasing(fam->family) &&
           fam->history.last_used() < cutoff && !d_.loader.is_loading(f))
         idle.emplace_back(fam->history.last_used(), fam.get());
-    std::sort(idle.begin(), idle.end());
+    std::ranges::sort(idle, {}, [](const auto& i) { return std::pair(i.first, i.second->family); });
     std::size_t excess = d_.cache.inode_count() - d_.max_inodes * 9 / 10;
     std::vector<Family> victims;
     std::vector<Ino> inodes;
