@@ -614,7 +614,7 @@ add_directed(REPLICATION_MUTATIONS, "volume_scenario_test Replication")
 # The list of full map chunks. The fifth field begins the name of the directed test in scenario_test.
 MAP_STORE, AUDIT = "src/block/space/free_map_store.cc", "src/cluster/scrub/blocks.cc"
 FULL_CHUNK_MUTATIONS = [
-    ("full chunks: not listed", MAP_STORE, "    if (touches_list(n, part)) put_list(step, n);\n", "", "Random"),
+    ("full chunks: not listed", MAP_STORE, "    if (touches_list(n, part)) relisted.insert(n);\n", "", "Random"),
     ("full chunks: listed after a free", MAP_STORE, "if (was_listed)", "if (was_listed && false)", "Random"),
     ("full chunks: listed without the feature", "src/block/space.cc",
      "if (features & meta::kFeatureFullChunks)", "if (features != 0)", "AnUpgrade"),

@@ -40,7 +40,7 @@ def run(cluster: Cluster, size: int) -> None:
     write_synced(here / "images/1", guest)
     cluster.figures["etcd, MiB"] = Figure(cluster.live_bytes() / MIB)
 
-    with cluster.measured("df", "b", requests=50, kib=256):
+    with cluster.measured("df, three times", "b", requests=100, kib=256):
         for _ in range(3):
             os.statvfs(there)
             time.sleep(1.1)  # the lifetime of its cache

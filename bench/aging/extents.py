@@ -35,7 +35,6 @@ def run(cluster: Cluster, extents: int) -> None:
     cluster.figures["synced write: CPU, µs"] = Figure(statistics.median(aged for aged, _ in pairs))
     cluster.figures["synced write: CPU against a fresh file"] = Figure(
         statistics.median(aged / fresh for aged, fresh in pairs), aim=1.5)
-    cluster.note_daemon("a", "writer", 1024)
 
     write_synced(there / "other", range(1))
     with cluster.measured("first write on another node", "b", requests=50, kib=1024):
@@ -50,3 +49,4 @@ def run(cluster: Cluster, extents: int) -> None:
     with cluster.measured("deletion", "b", kib=extents / 4):
         cluster.ctl("volume", "remove", there, "--yes", "--wait")
     cluster.note_daemon("b", "other node")
+    cluster.note_daemon("a", "writer")

@@ -5,7 +5,6 @@ and a rollback follow. A file outside EtcFS gets the same changes, and must be e
 """
 import ctypes
 import json
-import math
 import os
 import pathlib
 
@@ -62,7 +61,7 @@ def run(options: list[str], limit_kib: float, cluster: Cluster, size: int) -> No
     cluster.figures["aged: KiB in etcd per GiB"] = Figure((cluster.live_bytes() - empty) / KIB * GIB / size, limit_kib)
     cluster.figures["aged: extents per GiB"] = Figure(cluster.extents(here / "disk") * GIB / size)
     clone_and_roll_back(cluster, here, options, reference)
-    cluster.note_daemon("a", "guest's host", math.inf)
+    cluster.note_daemon("a", "guest's host")
 
 
 def clone_and_roll_back(cluster: Cluster, volume: pathlib.Path, options: list[str], reference: pathlib.Path) -> None:

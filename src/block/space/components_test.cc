@@ -179,7 +179,8 @@ TEST(FreeMapStore, FreeOfAnUnusedBlockQuarantinesTheArena) {
   on_two_nodes([](Components& a, Components& b) {
     const DeviceRange used = a.publish().at(0);
     meta::Step step;
-    EXPECT_FALSE(a.maps.unpublish(step, {used.block, used.blocks + 1}));
+    EXPECT_TRUE(
+        a.maps.unpublish(step, std::vector{DeviceRange{used.block, used.blocks + 1}}).empty());
     EXPECT_TRUE(a.allocator.is_damaged(used));
     EXPECT_TRUE(a.directory.damaged().empty());
     a.commit(std::move(step));

@@ -37,11 +37,11 @@ std::vector<ArenaNo> DeferredFree::free(meta::Step& step, std::span<const Device
   geometry_.for_each_part(ranges, [&](ArenaNo n, DeviceRange part) {
     if (!allocator_.find(n)) {
       append_range(foreign[n], part);
-    } else if (maps_.unpublish(step, part)) {
+    } else {
       own.push_back(part);
     }
   });
-  reclaim_after(step, std::move(own));
+  reclaim_after(step, maps_.unpublish(step, own));
   std::vector<ArenaNo> arenas;
   for (const auto& [n, parts] : foreign) {
     put_freed_key(step, n, parts);

@@ -80,23 +80,52 @@ void FreeMapStore::store_retained(ArenaNo n, std::uint64_t stored) {
 }
 
 void FreeMapStore::publish(meta::Step& step, std::span<const DeviceRange> ranges) {
+  std::vector<DeviceRange> parts;
+  std::set<ArenaNo> relisted;
   geometry_.for_each_part(ranges, [&](ArenaNo n, DeviceRange part) {
     allocator_.publish(part);
-    put_chunks(step, n, part);
-    if (touches_list(n, part)) put_list(step, n);
-    put_summary(step, n);
+    parts.push_back(part);
+    if (touches_list(n, part)) relisted.insert(n);
   });
+  put_changes(step, parts, relisted);
 }
 
-bool FreeMapStore::unpublish(meta::Step& step, DeviceRange part) {
-  const ArenaNo n = geometry_.arena_of(part.block);
-  const bool was_listed = touches_list(n, part);
-  if (allocator_.unpublish(part)) {
-    put_chunks(step, n, part);
-    if (was_listed) put_list(step, n);
-    put_summary(step, n);
-    return true;
+std::vector<DeviceRange> FreeMapStore::unpublish(meta::Step& step,
+                                                 std::span<const DeviceRange> parts) {
+  std::vector<DeviceRange> pending;
+  std::set<ArenaNo> relisted;
+  for (const DeviceRange part : parts) {
+    const ArenaNo n = geometry_.arena_of(part.block);
+    const bool was_listed = touches_list(n, part);
+    if (!allocator_.unpublish(part)) {
+      report_free(step, n, part);
+      continue;
+    }
+    pending.push_back(part);
+    if (was_listed) relisted.insert(n);
   }
+  put_changes(step, pending, relisted);
+  return pending;
+}
+
+// Encodes each record once, however many parts it has.
+void FreeMapStore::put_changes(meta::Step& step, std::span<const DeviceRange> parts,
+                               const std::set<ArenaNo>& relisted) {
+  std::map<ArenaNo, std::set<std::uint32_t>> changed;
+  for (const DeviceRange part : parts) {
+    const ArenaNo n = geometry_.arena_of(part.block);
+    const ArenaMap& map = allocator_.find(n)->map;
+    for (std::uint32_t c = map.chunk_of(part.block); c <= map.chunk_of(part.end() - 1); ++c)
+      changed[n].insert(c);
+  }
+  for (const auto& [n, chunks] : changed) {
+    for (const std::uint32_t chunk : chunks) put_chunk(step, n, chunk);
+    if (relisted.contains(n)) put_list(step, n);
+    put_summary(step, n);
+  }
+}
+
+void FreeMapStore::report_free(meta::Step& step, ArenaNo n, DeviceRange part) {
   // Only the commit proves damage. A node that is fenced, and does not know it yet, may have read
   // extents that other nodes wrote later.
   session_.on_commit(step, [this, n, part] {
@@ -106,7 +135,6 @@ bool FreeMapStore::unpublish(meta::Step& step, DeviceRange part) {
     directory_.report_damage(n, kUsedBlocksShownFree);
   });
   quarantine(step, n);
-  return false;
 }
 
 // The stored form of a quarantine is a summary that differs from the map.
@@ -136,15 +164,13 @@ void FreeMapStore::put_list(meta::Step& step, ArenaNo n) {
   set_mutation(step, session_.keys().amap(n, meta::kFullChunkList), meta::encode_full_chunks(list));
 }
 
-void FreeMapStore::put_chunks(meta::Step& step, ArenaNo n, DeviceRange changed) {
+void FreeMapStore::put_chunk(meta::Step& step, ArenaNo n, std::uint32_t c) {
   const ArenaMap& map = allocator_.find(n)->map;
-  for (std::uint32_t c = map.chunk_of(changed.block); c <= map.chunk_of(changed.end() - 1); ++c) {
-    std::optional<std::string> value;
-    if (!map.chunk_empty(c) && !lists(map, c))
-      value = meta::encode_chunk(map.chunk_bits(c), features_);
-    if (set_mutation(step, session_.keys().amap(n, c), std::move(value)))
-      assert_not_in_other_step(n, c);
-  }
+  std::optional<std::string> value;
+  if (!map.chunk_empty(c) && !lists(map, c))
+    value = meta::encode_chunk(map.chunk_bits(c), features_);
+  if (set_mutation(step, session_.keys().amap(n, c), std::move(value)))
+    assert_not_in_other_step(n, c);
 }
 
 void FreeMapStore::assert_not_in_other_step(ArenaNo n, std::uint32_t chunk) {

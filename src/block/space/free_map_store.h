@@ -36,9 +36,9 @@ class FreeMapStore {
   // After a change of pins: appends a step unless the arena retains as many blocks as `stored`.
   void store_retained(ArenaNo n, std::uint64_t stored);
   void publish(meta::Step& step, std::span<const DeviceRange> ranges);
-  // Makes blocks of one arena pending. If the map shows any of them as free, quarantines the arena
-  // instead and returns false.
-  bool unpublish(meta::Step& step, DeviceRange part);
+  // Makes the parts pending, each of one arena, and returns them. If the map shows a block of a
+  // part as free, it quarantines the arena and omits the part.
+  std::vector<DeviceRange> unpublish(meta::Step& step, std::span<const DeviceRange> parts);
   void quarantine(meta::Step& step, ArenaNo n);
   std::size_t keys_touched(std::span<const DeviceRange> ranges) const;
 
@@ -53,7 +53,10 @@ class FreeMapStore {
  private:
   bool lists(const ArenaMap& map, std::uint32_t chunk) const;
   bool touches_list(ArenaNo n, DeviceRange part) const;
-  void put_chunks(meta::Step& step, ArenaNo n, DeviceRange changed);
+  void put_changes(meta::Step& step, std::span<const DeviceRange> parts,
+                   const std::set<ArenaNo>& relisted);
+  void put_chunk(meta::Step& step, ArenaNo n, std::uint32_t c);
+  void report_free(meta::Step& step, ArenaNo n, DeviceRange part);
   void put_list(meta::Step& step, ArenaNo n);
   void put_summary(meta::Step& step, ArenaNo n);
   void assert_not_in_other_step(ArenaNo n, std::uint32_t chunk);

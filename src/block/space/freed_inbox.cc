@@ -4,6 +4,7 @@
 #include <utility>
 
 #include "base/log.h"
+#include "rt/pacer.h"
 
 namespace etcfs::block {
 namespace {
@@ -11,7 +12,8 @@ namespace {
 constexpr std::int64_t kLoadPageKeys = 500;
 constexpr std::size_t kMaxMergeMutations = 64;
 constexpr std::size_t kMutationsPerChunk = meta::kKeysPerMapChunk + 1;  // and the freed/ key
-constexpr unsigned kMergesPerYield = 16;
+constexpr std::size_t kMaxMergeRanges = 4096;  // a step takes no further key, and then yields
+constexpr std::size_t kUnitsPerMerge = 128;
 constexpr Nanos kHolderCheckDelay = 2s;
 
 }  // namespace
@@ -73,24 +75,25 @@ Result<void> FreedInbox::reload_all() {
 }
 
 void FreedInbox::merge_all() {
-  unsigned merges = 0;
+  rt::Pacer pacer;
   for (auto next = filled_.begin(); next != filled_.end();) {
     const ArenaNo n = *next;
     while (allocator_.find(n) && has_keys(n) && !boxes_[n].loading) {
       if (!session_.stream().wait_room() || !session_.usable()) return;
-      if (!merge_one_step(*allocator_.find(n), boxes_[n])) break;
-      if (++merges % kMergesPerYield == 0) rt::yield_to_all();
+      const auto ranges = merge_one_step(*allocator_.find(n), boxes_[n]);
+      if (!ranges) break;
+      pacer.step(kUnitsPerMerge + *ranges);
     }
     next = has_keys(n) ? std::next(next) : filled_.erase(next);
   }
 }
 
-// Merges as many keys as fit into a step. Returns false if no key could be merged.
-bool FreedInbox::merge_one_step(const OwnedArena& arena, Box& box) {
+// Merges as many keys as fit into a step. Returns the number of ranges, or nothing without a key.
+std::optional<std::size_t> FreedInbox::merge_one_step(const OwnedArena& arena, Box& box) {
   Merge merge;
   merge.max_mutations = std::min(kMaxMergeMutations, session_.stream().limits().txn_ops - 8);
-  for (auto it = box.keys.begin();
-       it != box.keys.end() && merge.has_room(kMutationsPerChunk + 1);) {
+  for (auto it = box.keys.begin(); it != box.keys.end() && merge.has_room(kMutationsPerChunk + 1) &&
+                                   merge.unpublished.size() < kMaxMergeRanges;) {
     if (is_held(it->first, it->second)) {
       ++it;
       continue;
@@ -104,16 +107,17 @@ bool FreedInbox::merge_one_step(const OwnedArena& arena, Box& box) {
     }
     it = box.keys.erase(it);
   }
-  if (merge.step.mutations.empty()) return false;
+  if (merge.step.mutations.empty()) return std::nullopt;
+  const std::size_t ranges = merge.unpublished.size();
   frees_.reclaim_after(merge.step, std::move(merge.unpublished));
   session_.stream().append(std::move(merge.step));
-  return true;
+  return ranges;
 }
 
 // Ranges that do not fit are written back to the key, and return through the watch.
 void FreedInbox::merge_key(Merge& merge, const OwnedArena& arena, const std::string& name,
                            std::span<const DeviceRange> ranges) {
-  std::vector<DeviceRange> rest;
+  std::map<std::uint64_t, std::vector<DeviceRange>> by_chunk;
   geometry_.for_each_part(ranges, [&](ArenaNo n, DeviceRange part) {
     if (n != arena.number || part.end() > arena.map.span().end()) {
       ETCFS_LOG_ERROR("a record of freed blocks names blocks outside its arena; run etcfsctl fsck",
@@ -123,14 +127,17 @@ void FreedInbox::merge_key(Merge& merge, const OwnedArena& arena, const std::str
     for (std::uint64_t block = part.block; block < part.end();) {
       const std::uint64_t chunk_end = (block | (meta::kArenaChunkBlocks - 1)) + 1;
       const DeviceRange in_chunk{block, std::min(chunk_end, part.end()) - block};
-      if (!merge.has_room(kMutationsPerChunk)) {
-        rest.push_back(in_chunk);
-      } else if (maps_.unpublish(merge.step, in_chunk)) {
-        merge.unpublished.push_back(in_chunk);
-      }
+      by_chunk[chunk_end].push_back(in_chunk);
       block = in_chunk.end();
     }
   });
+  std::vector<DeviceRange> rest;
+  for (const auto& [chunk_end, parts] : by_chunk) {
+    if (merge.has_room(kMutationsPerChunk))
+      std::ranges::copy(maps_.unpublish(merge.step, parts), std::back_inserter(merge.unpublished));
+    else
+      rest.insert(rest.end(), parts.begin(), parts.end());
+  }
   if (rest.empty()) {
     merge.step.erase(name);
   } else {

@@ -66,7 +66,7 @@ class FreedInbox {
   static bool is_held(const std::string& name, const Key& key) {
     return name.ends_with(kHeldKeySuffix) && !key.holder_ended;
   }
-  bool merge_one_step(const OwnedArena& arena, Box& box);
+  std::optional<std::size_t> merge_one_step(const OwnedArena& arena, Box& box);
   void merge_key(Merge& merge, const OwnedArena& arena, const std::string& name,
                  std::span<const DeviceRange> ranges);
   bool has_ended(const KeyHolder& holder, std::map<NodeName, Epoch>& known) const;
