@@ -3,6 +3,8 @@
 #include <gtest/gtest.h>
 #include <sys/stat.h>
 
+#include <algorithm>
+
 #include "meta/schema/features.h"
 #include "tests/fixtures/tables.h"
 #include "volume/extent_splitter.h"

@@ -1,11 +1,13 @@
 // Allocation clusters on one node. file_random_test.cc adds crashes and device errors.
+#include <fmt/format.h>
+
 #include "fs/file/buffer/uncommitted_writes.h"
 #include "tests/fixtures/file_test_bed.h"
 
 namespace etcfs::fs::test {
 namespace {
 
-using enum Allocation::What;
+using What = Allocation::What;
 
 constexpr Ino kImage{Family{1}, 1};
 constexpr std::uint64_t kCluster = 16, kClusterBytes = kCluster * kBlockBytes;
@@ -77,14 +79,14 @@ TEST(Clusters, AFileOfUpTo16MiBHasNone) {
 
 TEST(Clusters, PreallocatedBlocksAreFilledWhereTheyAre) {
   with_image([](Image& image) {
-    image.allocate(kReserve, 5000, 2 * kClusterBytes);
+    image.allocate(What::kReserve, 5000, 2 * kClusterBytes);
     EXPECT_EQ(image.layout(), "0+48u");
     const std::uint64_t place = image.n.world.extents(kImage).at(0).device_block;
     image.write(kClusterBytes + 5000, 10);
     EXPECT_EQ(image.layout(), "0+16u 16+16 32+16u");
     EXPECT_EQ(image.n.world.extents(kImage).at(1).device_block, place + kCluster);
-    image.allocate(kZero, 0, 8192);
-    image.allocate(kPunch, 2 * kClusterBytes, 8192);
+    image.allocate(What::kZero, 0, 8192);
+    image.allocate(What::kPunch, 2 * kClusterBytes, 8192);
     EXPECT_EQ(image.layout(), "0+16u 16+16 34+14u");
   });
 }
@@ -93,12 +95,12 @@ TEST(Clusters, APunchFreesWholeClustersAndZeroesTheRest) {
   with_image([](Image& image) {
     image.write(0, 4 * kClusterBytes);
     EXPECT_EQ(image.layout(), "0+64");
-    image.allocate(kPunch, 10'000, 3 * kClusterBytes);
+    image.allocate(What::kPunch, 10'000, 3 * kClusterBytes);
     EXPECT_EQ(image.layout(), "0+16 48+16");
-    image.allocate(kPunch, kClusterBytes + 8192, 8192);
-    image.allocate(kZero, 3 * kClusterBytes + 16'384, 8192);
+    image.allocate(What::kPunch, kClusterBytes + 8192, 8192);
+    image.allocate(What::kZero, 3 * kClusterBytes + 16'384, 8192);
     EXPECT_EQ(image.layout(), "0+16 48+16");
-    image.allocate(kPunch, 0, 10'000);
+    image.allocate(What::kPunch, 0, 10'000);
     EXPECT_EQ(image.layout(), "48+16") << "only zeros were left of the first";
   });
 }
@@ -120,17 +122,17 @@ TEST(Clusters, AFullDeviceTakesExactWrites) {
   with_image([](Image& image) {
     const InodeRef filler = image.n.create(Ino{Family{1}, 2});
     const std::uint64_t available = image.n.space.totals()->available_blocks;
-    image.n.allocate(filler, {kReserve, 0, (available - 3) * kBlockBytes});
+    image.n.allocate(filler, {What::kReserve, 0, (available - 3) * kBlockBytes});
     for (const std::uint64_t block : {5, 25, 45}) image.write(block * kBlockBytes);
     EXPECT_EQ(image.layout(), "5+1 25+1 45+1");
-    image.allocate(kPunch, 25 * kBlockBytes, kBlockBytes);
+    image.allocate(What::kPunch, 25 * kBlockBytes, kBlockBytes);
     EXPECT_EQ(image.layout(), "5+1 45+1");
   });
 }
 
 TEST(Clusters, ASuspendedNodePadsNothing) {
   with_image([](Image& image) {
-    image.allocate(kReserve, 0, kClusterBytes);
+    image.allocate(What::kReserve, 0, kClusterBytes);
     image.n.world.deadline = rt::now();
     image.write(0);
     EXPECT_EQ(image.n.io.dirty_bytes(), kBlockBytes);
@@ -174,7 +176,7 @@ TEST(Clusters, ARejoinKnowsWhatAPunchHasDone) {
     image.write(0, kClusterBytes);
     EXPECT_EQ(image.layout(), "0+16");
     for (std::uint64_t half = 0; half < halves; ++half)
-      image.allocate(kPunch, half * kClusterBytes / 2, kClusterBytes / 2);
+      image.allocate(What::kPunch, half * kClusterBytes / 2, kClusterBytes / 2);
   };
   EXPECT_EQ(repeated_after(std::bind_front(punch, 1)), "clear 0+8 ");
   EXPECT_EQ(repeated_after(std::bind_front(punch, 2)), "punch 65536 ");
