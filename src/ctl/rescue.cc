@@ -44,8 +44,9 @@ std::string quota_advice(const Context& context, const meta::Kv::Status& status)
       context.kv, status, etcd_care_options(context.common), context.deadline());
   const std::uint64_t larger = std::max(2 * static_cast<std::uint64_t>(status.db_bytes), quota + kGiB);
   return fmt::format(
-      "If more than {} stay in use, or the alarm returns, only a larger quota helps: stop the "
-      "programs that write, restart each member with --quota-backend-bytes={}, and disarm the alarm",
+      "If more than {} are in use after defrag, or the alarm returns, raise the quota before you "
+      "delete anything: stop the programs that write, restart each member with "
+      "--quota-backend-bytes={}, and disarm the alarm",
       human_bytes(quota / 10 * 9), larger);
 }
 
@@ -97,8 +98,7 @@ int rescue(const Context& context) {
   context.out << "The nodes resume once etcd is defragmented and the alarm is cleared:\n"
               << fmt::format("  {} defrag --cluster\n", etcdctl)
               << fmt::format("  {} alarm disarm\n", etcdctl)
-              << "Then delete files.\n"
-              << quota_advice(context, *after) << ".\n";
+              << quota_advice(context, *after) << ".\nThen delete files.\n";
   return 0;
 }
 

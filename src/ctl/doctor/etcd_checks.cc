@@ -97,6 +97,9 @@ Check check_quota(const Context& context, const meta::Kv::Status& status) {
   const std::string detail =
       fmt::format("{} in use, file {}, quota {} ({})", human_bytes(used), human_bytes(file),
                   human_bytes(quota), reported ? "reported by etcd" : "the option etcd-quota");
+  if (used >= quota / 10 * 9)
+    return {"etcd-quota", kError, detail,
+            "Raise --quota-backend-bytes and etcd-quota first: deleting files needs room too."};
   if (used >= quota / 10 * 7)
     return {
         "etcd-quota", used >= quota / 10 * 8 ? kError : kWarning, detail,
