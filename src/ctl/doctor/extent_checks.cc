@@ -23,9 +23,10 @@ Check check_extents(const Context& context, std::uint64_t quota_bytes) {
         fmt::format("{}{} ({})", std::exchange(separator, ", "),
                     file.path.empty() ? fmt::format("inode {}", file.ino.v) : in_quotes(file.path),
                     human_bytes(file.bytes));
-  return verdict("extents", costs->bytes < quota_bytes / 10, Level::kWarning, detail,
-                 "Run 'etcfsctl defrag' on fragmented files. Keep disk images in volumes with "
-                 "'--overwrite in-place' and a --cluster-size, or raise etcd's quota.");
+  return verdict(
+      "extents", costs->bytes < quota_bytes / 10, Level::kWarning, detail,
+      "Run 'etcfsctl defrag' on them, unless holes divide them. Keep disk images in volumes with "
+      "'--overwrite in-place' and a --cluster-size, or raise etcd's quota.");
 }
 
 }  // namespace etcfs::ctl::doctor

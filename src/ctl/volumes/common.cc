@@ -234,7 +234,7 @@ Option cluster_option(Limits& limits, const std::string& default_text) {
         const std::uint64_t bytes =
             lower_case(trimmed(text)) == "none" ? kBlockBytes : input::parse_size(text).value_or(0);
         if (bytes % kBlockBytes != 0 || !meta::is_cluster_size(bytes / kBlockBytes))
-          return invalid(in_quotes(text) + " is neither a power of two from 4K to 1M nor 'none'");
+          return invalid(in_quotes(text) + " is neither a power of two from 8K to 1M nor 'none'");
         limits.cluster_blocks = static_cast<std::uint32_t>(bytes / kBlockBytes);
         return {};
       }};

@@ -247,7 +247,7 @@ class VolumeCommand {
                              human_bytes(static_cast<std::uint64_t>(limit.metadata));
       if (request.overwrite && volume.overwrite)
         settings += fmt::format(", with the overwrite mode {}", overwrite_name(*volume.overwrite));
-      if (request.cluster_blocks != 0)
+      if (request.cluster_blocks != 0 || request.overwrite == meta::Overwrite::kInPlace)
         settings += cluster_bytes(volume) == 0
                         ? ", without clusters"
                         : ", with clusters of " + human_bytes(cluster_bytes(volume));
