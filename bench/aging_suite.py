@@ -2,7 +2,7 @@
 """Builds old and large filesystems, each at two sizes a factor of ten apart, and measures them. Needs root.
 
 The exit status is 1 if data differs, `check` finds something, or a count exceeds its limit. Times have aims, which are
-only reported. A whole run needs 30 GiB of disk.
+only reported. A whole run needs 40 GiB of disk.
 """
 import argparse
 import functools
