@@ -90,6 +90,27 @@ TEST(EtcdBudget, AnotherNodeOverwritesInPlaceOnAFullEtcd) {
   });
 }
 
+// Node A has the turn to compact, and sees no reason for it.
+TEST(EtcdBudget, ANodeThatAloneFindsEtcdFullCompactsItself) {
+  on_small_etcd([](Cluster& cluster) {
+    const auto delete_padding = [&](std::int64_t keys) {
+      const auto first = cluster.etcd().range({"padding/", "padding0", keys}, {});
+      cluster.etcd().txn({.success = {meta::DeleteOp{"padding/", first->kvs.back().key}}});
+    };
+    Mount& b = cluster.mount("b");
+    cluster.etcd().pad_to(0.82);
+    rt::sleep_for(30s);
+    delete_padding(100);
+    rt::sleep_for(30s);
+    Mount& a = cluster.mount("a");
+    ASSERT_EQ(a.create("a"), 0);
+    ASSERT_EQ(b.create("b"), ENOSPC);
+    delete_padding(200);
+    rt::sleep_for(30s);
+    EXPECT_EQ(b.create("b"), 0);
+  });
+}
+
 TEST(EtcdBudget, MappedPagesAreAcceptedWhenTheLeaseEnds) {
   on_small_etcd([](Cluster& cluster) {
     Mount& a = cluster.mount("a");

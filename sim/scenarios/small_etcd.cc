@@ -120,6 +120,22 @@ class EtcdFiller {
   unsigned serial_ = 0;
 };
 
+std::string describe_contents(Cluster& cluster, Mount& node) {
+  std::map<std::string, std::size_t> bytes;  // by the kind of key
+  const std::size_t prefix = cluster.keys().all("i").size() - 2;
+  for (const meta::KeyValue& stored : cluster.etcd().dump()) {
+    const std::size_t from = stored.key.starts_with("padding/") ? 0 : prefix;
+    bytes[stored.key.substr(from, stored.key.find('/', from) - from)] +=
+        stored.key.size() + stored.value.size();
+  }
+  const meta::Kv::Status status = cluster.etcd().status();
+  std::string text = fmt::format("file {}, in use {}", status.db_bytes, status.db_used_bytes);
+  for (const auto& [kind, sum] : bytes) text += fmt::format(", {} {}", kind, sum);
+  for (const meta::VolumeInfo& volume : node.control({}).volumes)
+    text += fmt::format("; volume {} waits for: {}", volume.id.v, volume.waiting_for);
+  return text;
+}
+
 // The padding goes in part, because it alone may keep etcd full.
 void remove_all_volumes(Cluster& cluster, Mount& node) {
   using Operation = meta::ControlOperation;
@@ -129,7 +145,9 @@ void remove_all_volumes(Cluster& cluster, Mount& node) {
   const auto padding = cluster.etcd().range({"padding/", "padding0", kRemovedPadding}, {});
   cluster.etcd().txn({.success = {meta::DeleteOp{"padding/", padding->kvs.back().key}}});
   for (const Time end = rt::now() + kRecoveryTime; node.create("again") != 0; rt::sleep_for(1s))
-    if (rt::now() > end) cluster.fail("etcd stays full after all files were deleted");
+    if (rt::now() > end)
+      cluster.fail("etcd stays full after all files were deleted: " +
+                   describe_contents(cluster, node));
 }
 
 void fill_etcd(Cluster& cluster, unsigned nodes) {

@@ -279,7 +279,7 @@ void EtcdCare::Impl::note_size(const meta::Kv::Status& s, Time asked) {
   grown += size.used_bytes() - std::min(size.used_bytes(), used);
   used = size.used_bytes();
   lowest = std::min(lowest, used);
-  if (used < size.part(meta::kFullFill)) last_with_room = asked;
+  if (used < size.part(meta::kFullFill) && !size.full()) last_with_room = asked;
   if (size.full()) relief_until = asked + kRelief;
   log_room();
 }
@@ -333,7 +333,8 @@ void EtcdCare::Impl::compact(const meta::Kv::Status& s) {
   const Nanos spacing = meta::compaction_time(used) + (urgent ? 0s : kLeastSpacing);
   const Nanos since = now - compacted_at;
   const bool due = since >= options.compact_every || ((much_history || urgent) && since >= spacing);
-  // The first node may see another member or quota. This one then compacts once for each cycle.
+  // The first node may see another member or quota, or may never have found etcd full. This one
+  // then compacts once for each cycle.
   const Time expected = std::max(last_with_room, size.cycle_begin()) + kOverdue + spacing;
   const bool steps_in = size.awaited() && target > *size.awaited() &&
                         (requested() || (pressed && (!membership || now >= expected)));
