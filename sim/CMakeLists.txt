@@ -16,6 +16,8 @@ etcfs_unity(etcfs_sim_world 20)
 add_executable(etcfs_sim main.cc)
 target_link_libraries(etcfs_sim PRIVATE etcfs_sim_world CLI11::CLI11)
 target_compile_options(etcfs_sim PRIVATE -O0)  # only parses options and prints
+# The linker keeps the first copy of each inline function, which should be an optimized one.
+target_link_options(etcfs_sim PRIVATE $<TARGET_OBJECTS:etcfs_simfakes>)
 
 add_executable(sim_model_test model_fs_test.cc history_test.cc kernel_cache_test.cc checks/checks_test.cc)
 target_link_libraries(sim_model_test PRIVATE etcfs_simmodel etcfs_simfakes GTest::gtest_main)
