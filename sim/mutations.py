@@ -906,6 +906,11 @@ add_directed([
      "MakesRoomFor"),
 ], "scenario_test LastClose")
 add_directed([
+    ("deletion: it keeps the lock", "src/fs/file/file_io.cc", "!gives_way || !gives_way()", "true", "ALongDeletion"),
+    ("deletion: the rest can be opened", "src/fs/request/attempt.cc", "(*found)->rec().deleting", "false",
+     "ALongDeletion"),
+], "scenario_test ExtentRecords")
+add_directed([
     ("trim: an uncommitted file goes", "src/fs/load/family_trimmer.cc",
      "file.stored_by() <= d_.stream.last_committed()", "true", "TrimmingKeeps"),
     ("trim: an uncommitted removal goes", "src/fs/cache/directory.cc", "if (!committed(it->second)) continue;", "",

@@ -153,7 +153,8 @@ struct Components : private FileHost {
                      lease, cache, damage, open_refs, runner, options.generation}};
 
   // lifetime/
-  InodeDeleter deleter{{d.stream, d.locks, store, io, removed, cache, opens, prefetcher, advisory}};
+  InodeDeleter deleter{
+      {d.stream, d.locks, store, io, removed, cache, opens, prefetcher, advisory, limits}};
   OrphanReaper reaper{
       {coherence, d.kv, d.keys, d.stream, d.space, store, lifecycle, lease, cache, opens, open_refs,
        attempts, writer, deleter,

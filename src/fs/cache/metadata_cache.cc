@@ -57,7 +57,7 @@ void MetadataCache::cancel_deletion(Ino ino) {
   FamilyState* fam = find_family(ino.family());
   if (!fam) return;
   fam->files.tombstones_.erase(ino.index());
-  fam->files.complete_ = false;  // the next use reloads the inode
+  fam->files.extend(false);  // the next use reloads the inode, and a load in flight is void
 }
 
 void MetadataCache::delete_directory(FamilyState& fam) {

@@ -275,19 +275,28 @@ bool FileIo::deletion_may_block(const InodeState& inode) const {
   return !impl_->extents.can_erase_at_once(inode);
 }
 
-Result<void> FileIo::add_deletion(const InodeRef& inode, Transaction& txn) {
+Result<void> FileIo::add_deletion(const InodeRef& inode, Transaction& txn,
+                                  const std::function<bool()>& gives_way) {
   Impl& s = *impl_;
-  ETCFS_CHECK(load_extents(inode));
   const DataUse data(inode);
   const WritebackTurns::Exclusion no_writeback(data->turns);
-  s.buffer.discard(*inode);
-  if (!s.extents.can_erase_at_once(*inode)) {
-    s.extents.shrink_for_erase(*inode);
-    s.buffer.discard(*inode);  // other fibers have run meanwhile
+  const auto discard = [&] {
+    s.buffer.discard(*inode);
+    data->errors.take();
+    WriteBuffer::drop_journal(*inode);
+  };
+  discard();
+  while (!s.extents.can_erase_at_once(*inode)) {
+    const Result<bool> done = s.extents.shrink_for_erase(inode);
+    discard();  // other fibers have run meanwhile
+    ETCFS_CHECK(done);
+    if (*done) break;
+    ETCFS_CHECK(s.stream.sync());
+    if (!gives_way || !gives_way()) continue;
+    s.extents.release(*inode);
+    return Reason::kWouldBlock;
   }
   s.extents.erase(*inode, txn);
-  data->errors.take();
-  WriteBuffer::drop_journal(*inode);
   return {};
 }
 

@@ -153,7 +153,9 @@ class FileIo {
   // after write-backs under way have ended, and the step gets the deletion of the inode's record,
   // x/ keys and what frees its blocks. More steps than one where it does not fit: then the earlier
   // ones are appended inside (a smaller file that is still legal) and `txn` gets the rest.
-  Result<void> add_deletion(const InodeRef& inode, Transaction& txn);
+  // kWouldBlock: `gives_way` has returned true between two slices of them.
+  Result<void> add_deletion(const InodeRef& inode, Transaction& txn,
+                            const std::function<bool()>& gives_way = {});
   // False: add_deletion() would not block now, and would need no step of its own.
   bool deletion_may_block(const InodeState& inode) const;
   // Writes the file back, commits it, and returns its extents.

@@ -40,6 +40,7 @@ class FileRecord {
   void limit_stored_size(std::uint64_t size) {
     file_.record_.size = std::min(file_.record_.size, size);
   }
+  void mark_deleting() { file_.record_.deleting = true; }
   void clear() {
     inline_extents().clear();
     file_.record_.external_extents = false;

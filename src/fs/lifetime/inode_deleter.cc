@@ -39,11 +39,16 @@ Result<void> InodeDeleter::delete_orphan(const InodeRef& inode) {
   d_.cache.delete_file(*inode, FileTable::kNotAppended);
   Transaction txn(d_.store);
   if (inode->is_regular()) {
-    if (auto r = d_.io.add_deletion(inode, txn); !r) {
-      if (r.error() != Reason::kShutdown)  // an unmount leaves the rest to the next reaper
+    const auto gives_way = [&] {
+      return d_.cache.file_lock(ino) != LockMode::kExclusive || d_.limits.stops_deletion();
+    };
+    if (auto r = d_.io.add_deletion(inode, txn, gives_way); !r) {
+      // An unmount or a fence leaves the rest to the next reaper.
+      if (r.error() != Reason::kWouldBlock && r.error() != Reason::kShutdown &&
+          r.error() != Reason::kFenced)
         ETCFS_LOG_ERROR("cannot free the blocks of a removed file; run etcfsctl check",
                         log::field("ino", ino.v), log::field("reason", reason_name(r.error())));
-      d_.cache.cancel_deletion(ino);
+      d_.cache.cancel_deletion(ino);  // each finished slice has committed
       return r;
     }
   } else {

@@ -9,6 +9,7 @@
 #include "fs/file/file_io.h"
 #include "fs/load/directory_prefetcher.h"
 #include "fs/open/open_file_table.h"
+#include "fs/store/store_limits.h"
 #include "fs/store/transaction.h"
 #include "meta/commit_stream.h"
 
@@ -26,13 +27,15 @@ class InodeDeleter {
     const OpenFileTable& opens;
     DirectoryPrefetcher& prefetcher;
     Advisory& advisory;
+    const StoreLimits& limits;
   };
   explicit InodeDeleter(const Deps& deps) : d_(deps) {}
 
   // Adds the deletion of a file without links to `txn`, which must be the next one to commit.
   // Returns false and changes nothing if the file is in use or its deletion would block.
   bool try_delete(const InodeRef& inode, Transaction& txn);
-  // Deletes an unused orphan of any size. Blocks.
+  // Deletes an unused orphan of any size. Blocks. kWouldBlock: it has freed only a part, because
+  // another node waits for the lock or etcd has no room.
   Result<void> delete_orphan(const InodeRef& inode);
   // Deletes an empty directory. If nothing else remains of its family, this also deletes the lock
   // and destroys `fam`. Does not block.

@@ -82,7 +82,9 @@ void OrphanReaper::run() {
     for (Ino ino : batch) {
       if (d_.lifecycle.stopping()) return;  // other nodes scan the orphans after this one has left
       auto r = reap(ino);
-      if (!r && r.error() != Reason::kFenced && r.error() != Reason::kShutdown)
+      if (!r && r.error() == Reason::kWouldBlock)
+        enqueue(ino);
+      else if (!r && r.error() != Reason::kFenced && r.error() != Reason::kShutdown)
         ETCFS_LOG_WARN("cannot delete an inode without links; its space stays in use",
                        log::field("ino", ino.v), log::field("reason", reason_name(r.error())));
     }

@@ -108,6 +108,12 @@ Result<InodeRef> Attempt::named_or_substitute(const DirEntry& entry, Ino parent,
 }
 
 Result<InodeRef> Attempt::inode(Ino ino, LockMode mode) {
+  Result<InodeRef> found = stored_inode(ino, mode);
+  if (found && (*found)->rec().deleting) return Reason::kStale;
+  return found;
+}
+
+Result<InodeRef> Attempt::stored_inode(Ino ino, LockMode mode) {
   if (Damage::is_placeholder(ino)) return Reason::kCorrupt;
   const auto absent = [&] { return d_.damage.affects(ino) ? Reason::kCorrupt : Reason::kStale; };
   if (ino.is_directory()) {
@@ -139,7 +145,7 @@ Result<InodeRef> Attempt::inode(Ino ino, LockMode mode) {
 
 // A node that has the directory borrows nothing of its family.
 Result<InodeRef> Attempt::owned_inode(Ino ino) {
-  if (!d_.locks.borrows(ino.family())) return inode(ino, LockMode::kExclusive);
+  if (!d_.locks.borrows(ino.family())) return stored_inode(ino, LockMode::kExclusive);
   need(ino.family(), {LockMode::kShared, FileModes::one(ino.index(), LockMode::kExclusive)});
   return Reason::kRetry;
 }

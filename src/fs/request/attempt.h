@@ -72,9 +72,9 @@ class Attempt {
   Result<InodeRef> named_inode(const DirEntry& entry, LockMode mode);
   // The same, with Damage::substitute() in place of that error.
   Result<InodeRef> named_or_substitute(const DirEntry& entry, Ino parent, LockMode mode);
-  // The locked inode. kStale if it does not exist.
+  // The locked inode. kStale if it does not exist, or if its deletion has begun.
   Result<InodeRef> inode(Ino ino, LockMode mode);
-  // The same for a file whose exclusive lock must not be a loan.
+  // A file to delete, even if that has begun. Its exclusive lock is no loan.
   Result<InodeRef> owned_inode(Ino ino);
   // For an operation that only inspects a file, before it calls inode(). If this node lacks the
   // lock, the request for it becomes a query. Returns the holder's answer, with InodeState::gone
@@ -145,6 +145,7 @@ class Attempt {
   void served(Time begin);  // the body of an operation that arrived at `begin` has completed
 
  private:
+  Result<InodeRef> stored_inode(Ino ino, LockMode mode);
   FamilyState* use(Family family, FamilyState* state);
   // True if the body must return kRetry. The arguments are those of ForwardedChanges::affect().
   template <class... What>

@@ -19,6 +19,10 @@ bool StoreLimits::paces_deletion() const {
   return d_.etcd && !d_.etcd->budget().admits(meta::Work::kDeletion);
 }
 
+bool StoreLimits::stops_deletion() const {
+  return d_.etcd && d_.etcd->budget().share_bytes(meta::Work::kDeletion) == 0;
+}
+
 Result<void> StoreLimits::pace(meta::Work work) const {
   if (!d_.etcd) return d_.reader.may_wait();
   meta::Budget& budget = d_.etcd->budget();

@@ -31,6 +31,7 @@ class StoreLimits {
   // Blocks until etcd has room for work outside the commit stream, or fails with kMetadataFull.
   Result<void> pace(meta::Work work) const;
   bool paces_deletion() const;
+  bool stops_deletion() const;  // until a compaction, and not just until the next sample
   // kMetadataFull unless so many bytes of new records fit. May block for a compaction.
   Result<void> require_room(std::uint64_t bytes) const;
   // kNotSupported unless the filesystem has this bit of meta/schema/features.h. Blocks.

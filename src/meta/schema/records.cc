@@ -251,6 +251,7 @@ std::string encode(const Inode& v) {
   for (const Extent& e : v.extents) set_extent(m.add_extents(), e);
   m.set_external_extents(v.external_extents);
   m.set_external_blocks(v.external_extents ? v.external_blocks : 0);
+  m.set_deleting(v.deleting && v.nlink == 0);
   m.set_parent(v.parent.v);
   m.set_birth_family(v.birth_family.v);
   m.set_birth_bound(v.birth_bound);
@@ -278,6 +279,7 @@ Result<Inode> decode_inode(std::string_view bytes) {
   v.symlink = m.symlink();
   v.external_extents = m.external_extents();
   v.external_blocks = v.external_extents ? m.external_blocks() : 0;
+  v.deleting = m.deleting() && v.nlink == 0;
   v.parent = Ino{m.parent()};
   v.birth_family = Family{m.birth_family()};
   v.birth_bound = m.birth_bound();

@@ -114,6 +114,7 @@ struct Inode {
   VolumeId volume;          // never changes
   // Only with external_extents: the sum of their lengths, for stat(2). 0 if it is unknown.
   std::uint64_t external_blocks = 0;
+  bool deleting = false;  // only without links: a part of the data has been freed
 };
 inline constexpr std::size_t kInlineExtents = 64;  // more go to x/<ino>/<chunk>
 inline constexpr unsigned kExtentChunkShift = 14;  // file blocks per chunk: 64 MiB

@@ -6,6 +6,7 @@
 #include "block/block_set.h"
 #include "fs/file/extents/extent_update.h"
 #include "meta/schema/free_map.h"
+#include "rt/pacer.h"
 
 namespace etcfs::fs {
 namespace {
@@ -14,7 +15,9 @@ namespace {
 // Their old sum blocks are freed unless an extent within another window's length refers to them.
 constexpr std::uint64_t kMarginBlocks = 2 * (kSegmentBlocks + meta::kSumSlots);
 static_assert(kMarginBlocks > kSegmentBlocks + FragmentedRanges::kBlocks);
-constexpr std::size_t kLeavesPerYield = 1024;
+constexpr std::size_t kSmallTreeLeaves = 1024;
+// A slice of a deletion has the records of about so many of the loader's replies, and this length.
+constexpr std::uint64_t kSlicePages = 4, kSliceBlocks = 64 * kGiB >> kBlockShift;
 
 }  // namespace
 
@@ -45,13 +48,11 @@ void ExtentStore::release(InodeState& inode) {
   if (!inode.data) return;
   ExtentRecords map = std::exchange(inode.data->extents.records_, {});
   if (!inode.data->extents.committing_) loader_.retain(inode.ino, map);
-  if (map.tree.leaves().size() <= kLeavesPerYield) return;
+  if (map.tree.leaves().size() <= kSmallTreeLeaves) return;
   // Freeing millions of extents at once would hold up the event loop.
   d_.fibers.get().spawn([tree = std::make_shared<ExtentTree>(std::move(map.tree))] {
-    while (!tree->leaves().empty()) {
+    for (rt::Pacer pacer; !tree->leaves().empty(); pacer.step())
       tree->erase(tree->leaves().begin()->first);
-      if (tree->leaves().size() % kLeavesPerYield == 0) rt::yield_to_all();
-    }
   });
 }
 
@@ -121,13 +122,21 @@ std::optional<std::uint64_t> ExtentStore::erasable_prefix(const InodeState& inod
   return std::nullopt;
 }
 
-void ExtentStore::shrink_for_erase(InodeState& inode) {
-  const auto prefix = erasable_prefix(inode);
-  if (!prefix) return;
-  ExtentUpdate update(d_.records, d_.space, inode, ExtentUpdate::Pace::kYield, d_.max_changes);
+Result<bool> ExtentStore::shrink_for_erase(const InodeRef& inode) {
+  const std::uint64_t size = inode->rec().size;
+  ETCFS_CHECK(load(inode, size >> kBlockShift, UINT64_MAX));
+  const std::uint64_t page = inode->data->extents.records_.page_blocks;
+  const std::uint64_t slice = page == 0 ? kSliceBlocks : std::min(kSlicePages * page, kSliceBlocks);
+  const std::uint64_t end = published(*inode).end(), first = end - std::min(end, slice);
+  ETCFS_CHECK(load(inode, std::min(first, size >> kBlockShift), UINT64_MAX));
+  const auto prefix = published(*inode).complete() ? erasable_prefix(*inode) : std::uint64_t{0};
+  if (!prefix) return true;
+  FileRecord(*inode).mark_deleting();
+  ExtentUpdate update(d_.records, d_.space, *inode, ExtentUpdate::Pace::kYield, d_.max_changes);
   update.keep_records();  // more of them might not fit erase()
-  update.truncate(std::min(inode.rec().size, *prefix << kBlockShift));
-  update.finish(inode.rec().size, false);
+  update.truncate(std::min(size, std::max(first, *prefix) << kBlockShift));
+  update.finish(inode->rec().size, false);
+  return first <= *prefix;
 }
 
 void ExtentStore::erase(InodeState& inode, Transaction& txn) {

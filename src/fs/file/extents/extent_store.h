@@ -62,11 +62,14 @@ class ExtentStore {
     return published(inode).complete() && !erasable_prefix(inode);
   }
 
+  // Frees one slice at the end of a file without links, and returns whether erase() can take the
+  // rest. Needs the file's commit turn. Blocks.
+  Result<bool> shrink_for_erase(const InodeRef& inode);
+
   // These functions need loaded extents and the file's commit turn. They append transactions to
   // the commit stream, and do not wait for etcd to commit them.
   void commit(InodeState& inode, const Commit& commit);  // may block between transactions
   void remap(InodeState& inode, std::span<const MapChange> changes);  // does not block
-  void shrink_for_erase(InodeState& inode);  // until can_erase_at_once(); may block
   // Adds the deletion of the inode and its extents to `txn`, and frees the blocks. Does not block.
   void erase(InodeState& inode, Transaction& txn);
   static void surrender(InodeState& inode, Transaction& txn);  // see FileIo
