@@ -392,11 +392,11 @@ VOLUME_MUTATIONS = [
     ("snapshot: unpinned during an intent", "src/fs/snapshots/pin_store.cc",
      "unchanged(keys_.intent(), {}), ", "", "TheOriginIs"),
     ("snapshot: settled without acknowledgements", REMOVER,
-     "  ETCFS_CHECK(d_.board.await_acks(job.modified));\n"
+     "  ETCFS_CHECK(d_.board.await_acks(settle.modified));\n"
      "  // A creation",
      "  // A creation", "SpaceReturns"),
     ("snapshot: unowned arenas not recounted", REMOVER,
-     "ETCFS_CHECK(d_.space.recount_retained(job.record.since, arenas));", "(void)arenas;", "SpaceReturns"),
+     "return d_.space.recount_retained(settle.record.since, arenas);", "return {};", "SpaceReturns"),
     ("jobs: no takeover", "src/fs/volumes/job_runner.cc",
      "return kind == JobKind::kCreate || !d_.read_only();", "return false;", "AnotherNodeFinishes"),
     ("clone: borrowed blocks not pinned", "src/fs/snapshots/manifest_builder.cc",

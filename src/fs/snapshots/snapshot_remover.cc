@@ -133,11 +133,12 @@ Result<void> SnapshotRemover::release(const StoredJob& job) const {
   ETCFS_CHECK(free_manifest(id, snapshot && !snapshot->record.token_hash.empty()));
   ETCFS_TRY(auto arenas,
             d_.pins.remove(job, snapshot ? std::optional(snapshot->record.volume) : std::nullopt));
-  // Other arenas are affected after an abort, after an earlier attempt, which has then freed the
-  // manifest, and if this job replaces another.
-  ETCFS_TRY(const auto replaced, d_.board.read(JobKind::kSettle, id));
+  // Other arenas are affected after an abort, and after an earlier attempt, which has then freed
+  // the manifest.
   meta::Job settle = d_.board.new_job();
-  if (snapshot && !manifest.empty() && !replaced) settle.arenas = std::move(arenas);
+  if (snapshot && !manifest.empty()) {
+    ETCFS_TRY(settle.arenas, arenas_to_settle(id, std::move(arenas)));
+  }
   return d_.board.commit(
       job, {.success = {meta::DeleteOp{d_.board.key(job)},
                         meta::PutOp{keys_.job(JobKind::kSettle, id), meta::encode(settle)}}});
@@ -180,11 +181,26 @@ Result<void> SnapshotRemover::free_manifest(SnapshotId id, bool has_token) const
   return d_.stream.sync();
 }
 
-Result<void> SnapshotRemover::settle(const StoredJob& job) const {
-  ETCFS_CHECK(d_.board.await_acks(job.modified));
+Result<void> SnapshotRemover::recount(const StoredJob& settle) const {
+  ETCFS_CHECK(d_.board.await_acks(settle.modified));
   // A creation has also withheld blocks outside its own arenas.
-  const auto arenas = job.record.since == Revision{} ? job.record.arenas : std::nullopt;
-  ETCFS_CHECK(d_.space.recount_retained(job.record.since, arenas));
+  const auto arenas = settle.record.since == Revision{} ? settle.record.arenas : std::nullopt;
+  return d_.space.recount_retained(settle.record.since, arenas);
+}
+
+// A list of arenas cannot express the recount after a creation, so that is made now.
+Result<std::optional<std::set<ArenaNo>>> SnapshotRemover::arenas_to_settle(
+    SnapshotId id, std::set<ArenaNo> changed) const {
+  ETCFS_TRY(auto replaced, d_.board.read(JobKind::kSettle, id));
+  if (!replaced) return std::optional(std::move(changed));
+  if (!replaced->record.arenas) return std::optional<std::set<ArenaNo>>();
+  if (replaced->record.since != Revision{}) ETCFS_CHECK(recount(*replaced));
+  changed.merge(*replaced->record.arenas);
+  return std::optional(std::move(changed));
+}
+
+Result<void> SnapshotRemover::settle(const StoredJob& job) const {
+  ETCFS_CHECK(recount(job));
   meta::Txn txn{.success = {meta::DeleteOp{d_.board.key(job)}}};
   const bool released = job.record.since == Revision{} && !job.record.partial;
   if (released) txn.success.emplace_back(meta::DeleteOp{keys_.snapshot(job.number)});

@@ -41,8 +41,13 @@ class SnapshotRemover {
   void release_again(SnapshotId id, const volume::Stored<meta::Snapshot>& snapshot,
                      meta::Txn& txn) const;
   Result<void> free_manifest(SnapshotId id, bool has_token) const;  // for the owner of that job
+  // The arenas for a new settle job, which also ends the work of the one that it will replace.
+  // Nothing means all.
+  Result<std::optional<std::set<ArenaNo>>> arenas_to_settle(SnapshotId id,
+                                                            std::set<ArenaNo> changed) const;
 
  private:
+  Result<void> recount(const StoredJob& settle) const;
   Result<meta::Txn> removal(SnapshotId id, volume::Stored<meta::Snapshot> snapshot) const;
   Result<void> erase_token(std::uint64_t block) const;
 

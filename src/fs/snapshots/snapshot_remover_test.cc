@@ -5,16 +5,22 @@
 namespace etcfs::fs::test {
 namespace {
 
+struct Jobs {
+  Fs& fs;
+  const volume::Catalog catalog{fs.kv, fs.keys, [] { return Result<void>(); }};
+  JobBoard board{
+      {fs.kv, fs.keys, fs.guard, fs.stream, fs.lifecycle, fs.reader, fs.guarded, catalog}};
+  const PinStore pins{
+      {fs.kv, fs.guard, fs.stream, fs.reader, fs.limits, catalog, fs.guarded, board}};
+  const SnapshotRemover remover{
+      {fs.stream, fs.space, fs.device, fs.limits, catalog, fs.guarded, board, pins}};
+};
+
 // etcfsctl restore writes such parts.
 TEST(SnapshotRemover, FreesAManifestPartThatExceedsOneTransaction) {
   const auto body = [](Fs& fs) {
-    const volume::Catalog catalog(fs.kv, fs.keys, [] { return Result<void>(); });
-    JobBoard board(
-        {fs.kv, fs.keys, fs.guard, fs.stream, fs.lifecycle, fs.reader, fs.guarded, catalog});
-    const PinStore pins(
-        {fs.kv, fs.guard, fs.stream, fs.reader, fs.limits, catalog, fs.guarded, board});
-    const SnapshotRemover remover(
-        {fs.stream, fs.space, fs.device, fs.limits, catalog, fs.guarded, board, pins});
+    Jobs jobs{fs};
+    auto& [unused, catalog, board, pins, remover] = jobs;
     const std::uint64_t free = fs.space.totals()->free_blocks;
     std::vector<meta::DeviceRange> blocks;
     for (int i = 0; i < 100; ++i) {
@@ -39,13 +45,30 @@ TEST(SnapshotRemover, FreesAManifestPartThatExceedsOneTransaction) {
   with_fs(body, {}, 2 * kGiB);
 }
 
+TEST(SnapshotRemover, ASettleJobTakesOverTheArenasOfTheOneThatItReplaces) {
+  with_fs([](Fs& fs) {
+    using Arenas = std::set<ArenaNo>;
+    Jobs jobs{fs};
+    const SnapshotId id = meta::kFirstSnapshot;
+    const auto after = [&](Revision since, std::optional<Arenas> arenas) {
+      meta::Job replaced = jobs.board.new_job();
+      replaced.since = since;
+      replaced.arenas = std::move(arenas);
+      fs.world.put(jobs.catalog.keys().job(JobKind::kSettle, id), meta::encode(replaced));
+      EXPECT_TRUE(jobs.board.acknowledge(jobs.board.read(JobKind::kSettle, id)->value().modified));
+      return *jobs.remover.arenas_to_settle(id, {ArenaNo{1}});
+    };
+    EXPECT_EQ(*jobs.remover.arenas_to_settle(id, {ArenaNo{1}}), Arenas{ArenaNo{1}});
+    EXPECT_EQ(after(Revision{1}, Arenas{ArenaNo{2}}), (Arenas{ArenaNo{1}, ArenaNo{2}}));
+    EXPECT_EQ(after(Revision{}, Arenas{ArenaNo{3}}), (Arenas{ArenaNo{1}, ArenaNo{3}}));
+    EXPECT_EQ(after(Revision{}, std::nullopt), std::nullopt);
+  });
+}
+
 TEST(PinStore, RemovesItsOwnPinsAmongFewOrManyOthers) {
   const auto body = [](Fs& fs) {
-    const volume::Catalog catalog(fs.kv, fs.keys, [] { return Result<void>(); });
-    JobBoard board(
-        {fs.kv, fs.keys, fs.guard, fs.stream, fs.lifecycle, fs.reader, fs.guarded, catalog});
-    const PinStore pins(
-        {fs.kv, fs.guard, fs.stream, fs.reader, fs.limits, catalog, fs.guarded, board});
+    Jobs jobs{fs};
+    auto& [unused, catalog, board, pins, remover] = jobs;
     const SnapshotId id = meta::kFirstSnapshot, other{id.v - 1};
     const std::string value = meta::encode_pins(std::vector<meta::DeviceRange>{{1, 1}});
     const std::set arenas{ArenaNo{0}, ArenaNo{599}, ArenaNo{4095}, ArenaNo{4096}, ArenaNo{8191}};

@@ -91,8 +91,9 @@ Result<bool> OriginReleaser::drop_unused(Pass& pass, const OriginSurvey& survey)
   pass.pins_changed = true;
   ETCFS_TRY(auto arenas, d_.pins.keep_only(pass.job, origin.volume, survey.super(),
                                            [&survey](auto part) { return survey.borrowed(part); }));
-  ETCFS_TRY(const auto unsettled, d_.board.read(JobKind::kSettle, id));
-  if (!pass.repeated && !unsettled) pass.arenas = std::move(arenas);
+  if (!pass.repeated) {
+    ETCFS_TRY(pass.arenas, d_.snapshots.arenas_to_settle(id, std::move(arenas)));
+  }
   pass.kept_blocks = survey.borrowed_blocks();
   return true;
 }
