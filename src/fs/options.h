@@ -9,9 +9,12 @@
 
 namespace etcfs::fs {
 
+// The layout of a larger file is worth some copying and waiting.
+inline constexpr std::uint64_t kLargeFileBytes = 16 * kMiB;
+
 struct AllocationClusterOptions {
-  std::uint64_t min_file_bytes = 16 * kMiB;  // only larger files have allocation clusters
-  std::uint32_t outside_volumes = 1;         // their size in blocks; tests set it
+  std::uint64_t min_file_bytes = kLargeFileBytes;  // only larger files have allocation clusters
+  std::uint32_t outside_volumes = 1;               // their size in blocks; tests set it
 };
 
 struct MoverOptions {

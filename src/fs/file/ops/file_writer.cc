@@ -127,9 +127,7 @@ Result<std::uint64_t> FileWriter::write(const InodeRef& inode, std::uint64_t off
   ETCFS_CHECK(prepare(inode, plan));
 
   if (admit && !admit(offset)) return Reason::kTooLate;
-  if (plan.remaps && !d_.space.restoring())
-    d_.buffer.expect_commit(commit_bytes(*inode, plan.first, plan.end),
-                            d_.host.etcd_writeback_bytes());
+  expect_commit(*inode, plan);
   rewrite_old_tail(*inode, plan);
   if (!buffer || !adopt_buffer(*inode, plan, *buffer)) copy_bytes(*inode, plan, bytes);
   FileRecord(*inode).grow_to(plan.to);
@@ -187,6 +185,7 @@ Result<void> FileWriter::zero_within_block(const InodeRef& inode, std::uint64_t 
   if (placed_at(*inode, plan.first, plan.end).kind != MapRun::Kind::kData) return {};
   plan.pads = false;  // that would fill the hole beside it again
   ETCFS_CHECK(prepare(inode, plan));
+  expect_commit(*inode, plan);
   copy_bytes(*inode, plan, std::span(kZeroBlock).first(to - from));
   return {};
 }
@@ -195,6 +194,7 @@ Result<void> FileWriter::zero_within_block(const InodeRef& inode, std::uint64_t 
 Result<void> FileWriter::write_zeros(const InodeRef& inode, std::uint64_t from, std::uint64_t to) {
   Plan plan(d_.ledger, *inode, from, to);
   ETCFS_CHECK(prepare(inode, plan));
+  expect_commit(*inode, plan);
   copy_bytes(*inode, plan, std::vector<std::byte>(to - from));
   WriteBuffer::mark_cleared(*inode, plan.first, plan.end);
   d_.padder.add(*inode, plan.padding);
@@ -234,6 +234,7 @@ Result<void> FileWriter::check_far_extents(const InodeRef& inode, std::uint64_t 
 Result<void> FileWriter::prepare(const InodeRef& inode, Plan& plan) {
   ETCFS_CHECK(d_.extents.load(inode, std::min(plan.first, inode->size() >> kBlockShift), plan.end));
   learn_mode(*inode);
+  if (only_overwrites(*inode, plan)) return {};
   follow_arenas(*inode, plan);
   // A lock release or a suspension may be waiting for mapped pages.
   if (plan.pads)
@@ -277,10 +278,18 @@ Result<void> FileWriter::prepare(const InodeRef& inode, Plan& plan) {
   }
 }
 
+// The usual write of a guest or a database: whole blocks of one extent, in place. It needs no
+// arena, padding, old content, quota or space.
+bool FileWriter::only_overwrites(const InodeState& inode, const Plan& plan) const {
+  if (!plan.has_bytes() || plan.starts_in_block() || plan.ends_in_block() || plan.to > inode.size())
+    return false;
+  const MapRun target = d_.policy.target(inode, plan.first, plan.end);
+  return target.kind == MapRun::Kind::kData && plan.first + target.blocks == plan.end;
+}
+
 // Only an arena's owner writes in place. A small file is not worth waiting for another node.
 // Mapped pages never wait, because a suspension has to write them back before the lease expires.
 void FileWriter::follow_arenas(const InodeState& inode, const Plan& plan) {
-  constexpr std::uint64_t kLargeFileBytes = 16 * kMiB;
   const auto ranges = d_.policy.writable_by_owner(inode, plan.first, plan.end);
   if (ranges.empty()) return;
   d_.space.want_arenas(ranges, {.asks_owner = d_.policy.mode_of(inode).allows_in_place(false),
@@ -353,6 +362,12 @@ Result<void> FileWriter::reserve(const InodeRef& inode, Plan& plan, SpaceDemand 
 }
 
 // --- The phase that does not block
+
+void FileWriter::expect_commit(const InodeState& inode, const Plan& plan) {
+  if (plan.remaps && !d_.space.restoring())
+    d_.buffer.expect_commit(commit_bytes(inode, plan.first, plan.end),
+                            d_.host.etcd_writeback_bytes());
+}
 
 void FileWriter::rewrite_old_tail(InodeState& inode, Plan& plan) {
   if (!plan.old_tail) return;

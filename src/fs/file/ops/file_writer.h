@@ -59,12 +59,14 @@ class FileWriter {
   struct Plan;
 
   Result<void> prepare(const InodeRef& inode, Plan& plan);
+  bool only_overwrites(const InodeState& inode, const Plan& plan) const;
   void follow_arenas(const InodeState& inode, const Plan& plan);
   std::uint64_t blocks_to_reserve(const InodeState& inode, std::uint64_t first,
                                   std::uint64_t end) const;
   SpaceDemand demand_of(const InodeState& inode, const Plan& plan) const;
   Amount quota_of(const InodeState& inode, const Plan& plan, SpaceDemand demand) const;
   Result<void> reserve(const InodeRef& inode, Plan& plan, SpaceDemand demand);
+  void expect_commit(const InodeState& inode, const Plan& plan);
   void rewrite_old_tail(InodeState& inode, Plan& plan);
   bool adopt_buffer(InodeState& inode, Plan& plan, block::Buffer& buffer);
   void copy_bytes(InodeState& inode, Plan& plan, std::span<const std::byte> bytes);
