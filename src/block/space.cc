@@ -284,8 +284,9 @@ Space::PendingFree::~PendingFree() { space_.impl_->writer.end_deletion(); }
 
 // --- Blocks
 
-std::vector<DeviceRange> Space::allocate(std::uint64_t blocks, std::uint64_t near) {
-  std::vector<DeviceRange> ranges = impl_->allocator.allocate(blocks, near);
+std::vector<DeviceRange> Space::allocate(std::uint64_t blocks, std::uint64_t near,
+                                         std::size_t max_ranges) {
+  std::vector<DeviceRange> ranges = impl_->allocator.allocate(blocks, near, max_ranges);
   impl_->note_request(blocks);
   return ranges;
 }

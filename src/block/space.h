@@ -139,7 +139,9 @@ class Space {
   //
   // A quarantine can take reserved blocks away. Unless unreserved_blocks() is positive, the caller
   // must first replace them with reserve(0), and must not block between that call and this one.
-  std::vector<DeviceRange> allocate(std::uint64_t blocks, std::uint64_t near);
+  // Blocks that would need more than `max_ranges` stay reserved.
+  std::vector<DeviceRange> allocate(std::uint64_t blocks, std::uint64_t near,
+                                    std::size_t max_ranges = SIZE_MAX);
   // Allocates one block without a reservation, out of the way of the data at device block `near`.
   // Returns 0 if only the overwrite reserve is left. Does not block.
   std::uint64_t allocate_sum_block(std::uint64_t near);

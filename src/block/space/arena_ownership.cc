@@ -7,6 +7,7 @@
 
 #include "base/log.h"
 #include "meta/schema/volume_keys.h"
+#include "rt/pacer.h"
 
 namespace etcfs::block {
 namespace {
@@ -261,17 +262,16 @@ Result<bool> ArenaOwnership::claim_with_freed_keys() {
 // The arenas of earlier epochs change their owner now, because only this process has the proof.
 Result<void> ArenaOwnership::recover() {
   ETCFS_CHECK(directory_.refresh());
-  std::set<ArenaNo> earlier;
-  for (ArenaNo n{0}; geometry_.exists(n); ++n.v) {
+  std::set<ArenaNo> earlier, retaining;
+  rt::Pacer pacer;
+  for (ArenaNo n{0}; geometry_.exists(n); ++n.v, pacer.step()) {
     const meta::Arena& summary = directory_.record(n).summary;
     if (summary.owner.empty() || !claimable(n)) continue;
     std::set<ArenaNo>& list = summary.owner_epoch == session_.epoch() ? inherited_ : earlier;
     list.insert(list.end(), n);
+    if (&list == &earlier && summary.retained_blocks > 0) retaining.insert(retaining.end(), n);
   }
   // A settle job from before the join neither waits for this epoch nor recounts its arenas.
-  std::set<ArenaNo> retaining = earlier;
-  std::erase_if(retaining,
-                [this](ArenaNo n) { return directory_.record(n).summary.retained_blocks == 0; });
   if (!retaining.empty()) {
     const std::string jobs = meta::VolumeKeys(session_.keys()).jobs(meta::JobKind::kSettle);
     ETCFS_TRY(const meta::RangeReply settling, session_.read(first_key(jobs, jobs)));
@@ -402,6 +402,10 @@ void ArenaOwnership::release(ArenaNo n) {
 void ArenaOwnership::release_inherited(std::size_t most) {
   for (const ArenaNo n : take_batch(inherited_, most))
     store_unowned(n, directory_.record(n).summary);
+}
+
+void ArenaOwnership::release_inherited(ArenaNo n) {
+  if (inherited_.contains(n)) store_unowned(n, directory_.record(n).summary);
 }
 
 void ArenaOwnership::store_unowned(ArenaNo n, const meta::Arena& counts) {

@@ -51,6 +51,7 @@ class ArenaOwnership {
   Result<void> recover();  // inherits the arenas that etcd lists under this node's name
   void release(ArenaNo n);
   void release_inherited(std::size_t most);
+  void release_inherited(ArenaNo n);  // if it is inherited
 
   // These functions take the lock.
   Result<bool> take_over(std::span<const DeviceRange> ranges);  // see Space

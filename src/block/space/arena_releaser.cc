@@ -10,6 +10,7 @@ namespace {
 constexpr Nanos kMinHoldTime = 100ms;  // so that an arena is used before it moves on
 constexpr Nanos kDrainTimeout = 2s;
 constexpr Nanos kDrainPollInterval = 5ms;
+constexpr Nanos kInheritedReleaseInterval = 500ms;
 // A full arena is of no use to other nodes, but it would prolong an unmount or a takeover.
 constexpr std::uint64_t kMaxIdleTicks = 15, kMaxIdleTicksIfFull = 300;
 constexpr std::size_t kIdleChecksPerTick = 2048, kIdleReleasesPerTick = 120;
@@ -61,9 +62,9 @@ void ArenaReleaser::serve_request() {
 
 bool ArenaReleaser::serve(std::uint64_t amount) {
   if (amount == SpaceRequest::kCommitFrees) return !writer_.will_free();
-  release_all_inherited();
   if (amount & SpaceRequest::kArenaFlag)
     return serve_arena(ArenaNo{static_cast<std::uint32_t>(amount)});
+  release_all_inherited();
   return serve_blocks(amount);
 }
 
@@ -72,8 +73,7 @@ bool ArenaReleaser::can_spare(const OwnedArena& arena) const {
          allocator_.has_spare(arena.map.free_blocks());
 }
 
-// Returns the free blocks of the arenas that it has closed.
-std::uint64_t ArenaReleaser::close_least_needed(std::uint64_t blocks) {
+void ArenaReleaser::close_least_needed(std::uint64_t blocks) {
   const auto rank = [&](const OwnedArena* arena) {
     return std::tuple(arena->map.wholly_free(), arena->map.unwritten_blocks() == 0,
                       !allocator_.is_current(*arena), arena->map.free_blocks());
@@ -90,32 +90,36 @@ std::uint64_t ArenaReleaser::close_least_needed(std::uint64_t blocks) {
     closed += heap.back()->map.free_blocks();
     allocator_.close(heap.back()->number);
   }
-  return closed;
+}
+
+std::uint64_t ArenaReleaser::closed_free_blocks() const {
+  std::uint64_t blocks = 0;
+  for (const ArenaNo n : allocator_.closed())
+    if (const OwnedArena& arena = *allocator_.find(n); !arena.damaged)
+      blocks += arena.map.free_blocks();
+  return blocks;
 }
 
 bool ArenaReleaser::serve_blocks(std::uint64_t blocks) {
-  std::uint64_t closed = 0;  // free blocks in closed arenas
-  for (const ArenaNo n : allocator_.closed())
-    if (const OwnedArena& arena = *allocator_.find(n); !arena.damaged)
-      closed += arena.map.free_blocks();
-  if (served_blocks_ + closed < blocks)
-    closed += close_least_needed(blocks - served_blocks_ - closed);
+  if (const std::uint64_t coming = served_blocks_ + closed_free_blocks(); coming < blocks)
+    close_least_needed(blocks - coming);
   for (const ArenaNo n : std::set(allocator_.closed())) {
+    rt::yield_to_all();  // drain() looks at all dirty data
     const OwnedArena& arena = *allocator_.find(n);
     if (arena.damaged || !drain(arena)) continue;
     served_blocks_ += arena.map.free_blocks();
-    closed -= arena.map.free_blocks();
     ownership_.release(n);
   }
   if (served_blocks_ >= blocks) return true;
   // Dirty data may be overwrites, whose writeback frees as many blocks as it takes.
   const bool writing = writer_.attached() &&
                        (allocator_.reserved_blocks() > 0 || allocator_.unpublished_blocks() > 0);
-  return closed == 0 && allocator_.spare_blocks() == 0 && allocator_.pending_blocks() == 0 &&
-         !inbox_.merges_pending() && !writing;
+  return closed_free_blocks() == 0 && allocator_.spare_blocks() == 0 &&
+         allocator_.pending_blocks() == 0 && !inbox_.merges_pending() && !writing;
 }
 
 bool ArenaReleaser::serve_arena(ArenaNo n) {
+  ownership_.release_inherited(n);
   const OwnedArena* arena = allocator_.find(n);
   if (!arena) return true;
   if (can_spare(*arena)) allocator_.close(n);
@@ -135,15 +139,12 @@ void ArenaReleaser::release_damaged() {
   }
 }
 
-// The sync keeps these steps from queueing in front of those of an fsync.
+// One transaction at a time, so that the work after a reload does not compete with thousands.
 void ArenaReleaser::release_inherited() {
-  if (ownership_.inherited().empty()) return;
-  {
-    const auto locked = ownership_.lock();
-    ownership_.release_inherited(session_.batch_size() * 3 / 4 + 1);
-  }
-  (void)session_.stream().sync();
-  wakeup_.signal();
+  if (ownership_.inherited().empty() || rt::now() < next_inherited_release_) return;
+  next_inherited_release_ = rt::now() + kInheritedReleaseInterval;
+  const auto locked = ownership_.lock();
+  ownership_.release_inherited(session_.batch_size() * 3 / 4 + 1);
 }
 
 void ArenaReleaser::release_all_inherited() {

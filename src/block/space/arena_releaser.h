@@ -46,7 +46,8 @@ class ArenaReleaser {
  private:
   bool drain(const OwnedArena& arena);
   bool can_spare(const OwnedArena& arena) const;
-  std::uint64_t close_least_needed(std::uint64_t blocks);
+  std::uint64_t closed_free_blocks() const;
+  void close_least_needed(std::uint64_t blocks);
   void release_all_inherited();
   // These three return whether the request is complete.
   bool serve(std::uint64_t amount);
@@ -67,7 +68,7 @@ class ArenaReleaser {
   Discarder& discarder_;
   SpaceRequest serving_, replied_;
   ArenaNo idle_cursor_;
-  Time serving_since_{};
+  Time serving_since_{}, next_inherited_release_{};
   std::uint64_t served_blocks_ = 0;
 };
 

@@ -175,10 +175,12 @@ void BlockAllocator::unreserve(std::uint64_t blocks) {
   reserved_ -= blocks;
 }
 
-std::vector<DeviceRange> BlockAllocator::allocate(std::uint64_t blocks, std::uint64_t near) {
+std::vector<DeviceRange> BlockAllocator::allocate(std::uint64_t blocks, std::uint64_t near,
+                                                  std::size_t max_ranges) {
   ETCFS_ASSERT(blocks > 0 && blocks <= reserved_ && has_spare(0));
   std::vector<DeviceRange> ranges;
-  for (std::uint64_t left = blocks; left > 0;) {
+  std::uint64_t left = blocks;
+  while (left > 0 && ranges.size() < max_ranges) {
     DeviceRange part = take_near(left, near);
     if (part.blocks == 0) part = take_anywhere(left);
     OwnedArena& arena = at(geometry_.arena_of(part.block));
@@ -189,8 +191,8 @@ std::vector<DeviceRange> BlockAllocator::allocate(std::uint64_t blocks, std::uin
     near = part.end();  // the run may continue in the next arena
     append_range(ranges, part);
   }
-  reserved_ -= blocks;
-  unpublished_ += blocks;
+  reserved_ -= blocks - left;
+  unpublished_ += blocks - left;
   return ranges;
 }
 

@@ -139,8 +139,10 @@ class BlockAllocator {
 
   // --- Blocks. A `part` lies within one owned arena.
   // Consumes a reservation, and requires has_spare(0). Starts at `near` if that block is free,
-  // unless a large request would get only a short run there.
-  std::vector<DeviceRange> allocate(std::uint64_t blocks, std::uint64_t near);
+  // unless a large request would get only a short run there. Blocks that would need more than
+  // `max_ranges` stay reserved.
+  std::vector<DeviceRange> allocate(std::uint64_t blocks, std::uint64_t near,
+                                    std::size_t max_ranges = SIZE_MAX);
   // Of the arena of `near` if possible, or else of the current one. 0 if neither has one.
   std::uint64_t last_free_block(std::uint64_t near) const;
   void unallocate(std::span<const DeviceRange> ranges);  // also restores the reservation

@@ -45,7 +45,8 @@ TEST(ManyArenas, AReloadLoadsOnlyWhatItUses) {
     EXPECT_LE(a.kv.requests_sent(), 25U);
     a.space.restored();
     rt::sleep_for(5s);
-    EXPECT_LE(a.kv.requests_sent(), 150U);
+    EXPECT_LE(a.kv.requests_sent(), 50U);
+    rt::sleep_for(100s);
     EXPECT_EQ(arenas_with_an_owner(w), a.space.owned_arenas());
     EXPECT_EQ(a.space.totals()->free_blocks, 108 * kBlocks - 1);
   });
@@ -152,6 +153,21 @@ TEST(ManyArenas, AMigrationReadsOnlyItsOwn) {
   });
 }
 
+TEST(ManyArenas, AMigrationAfterAReloadMovesOnlyItsOwn) {
+  with_arenas(8300, [](World& w) {
+    store_arenas(w, 8192, {"a", Epoch{1}, kBlocks});
+    Node a(w, "a"), b(w, "b");
+    b.start();
+    a.space.continue_epoch(1);
+    a.start();
+    a.space.restored();
+    const DeviceRange overwritten{5000 * kBlocks, 1};
+    b.space.want_arenas({&overwritten, 1}, {.waits = true, .waits_for_owner = true});
+    EXPECT_TRUE(b.space.owns(overwritten));
+    EXPECT_GT(arenas_with_an_owner(w), 8000U);
+  });
+}
+
 TEST(ManyArenas, ATrimClaimsThemInBatches) {
   with_arenas(1000, [](World& w) {
     Node a(w, "a");
@@ -211,6 +227,19 @@ TEST(LargeRequests, DoNotContinueInAShortHole) {
     a.take(1);
     a.space.abandon(hole);
     EXPECT_EQ(a.take(64, hole[0].block), (std::vector<DeviceRange>{{64, 64}}));
+  });
+}
+
+TEST(LargeRequests, KeepTheReservationBeyondTheirLastRange) {
+  with_arenas(4, [](World& w) {
+    Node a(w, "a");
+    a.start();
+    perforate(a, 4 * kBlocks - 1, 8);
+    ASSERT_TRUE(a.space.reserve(256));
+    const std::uint64_t before = a.space.allocated_unpublished_blocks();
+    EXPECT_EQ(a.space.allocate(256, 0, 10).size(), 10U);
+    EXPECT_EQ(a.space.reserved_blocks(), 176U);
+    EXPECT_EQ(a.space.allocated_unpublished_blocks(), before + 80);
   });
 }
 

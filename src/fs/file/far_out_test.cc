@@ -59,7 +59,8 @@ TEST(FarOut, ReservesSingleFreeBlocks) {
     EXPECT_EQ(r.error(), Reason::kFileTooBig);
     ASSERT_TRUE(n.stream.sync());
     EXPECT_LE(far_pieces(w), kMost);
-    EXPECT_EQ(n.space.totals()->free_blocks, free - far_pieces(w));  // what was not taken is free
+    // What the file has not taken is free.
+    EXPECT_EQ(n.space.totals()->free_blocks, free - FileIo::mapped_blocks(*f));
     n.space.abandon(kept);
   });
 }

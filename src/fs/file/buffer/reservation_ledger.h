@@ -120,9 +120,10 @@ class ReservationLedger {
   Result<void> ensure_backed() { return space_.reserve(0); }
   // One of the two functions above must have succeeded since the caller last blocked.
   std::vector<block::DeviceRange> allocate(InodeState& inode, std::uint64_t blocks,
-                                           std::uint64_t near) {
-    discharge(inode, blocks);
-    return space_.allocate(blocks, near);
+                                           std::uint64_t near, std::size_t max_ranges = SIZE_MAX) {
+    std::vector<block::DeviceRange> ranges = space_.allocate(blocks, near, max_ranges);
+    for (const block::DeviceRange range : ranges) discharge(inode, range.blocks);
+    return ranges;
   }
   // Both return allocated blocks that will not be committed. unallocate() keeps as many reserved.
   void abandon(std::span<const block::DeviceRange> ranges) { space_.abandon(ranges); }

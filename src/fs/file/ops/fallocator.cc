@@ -224,11 +224,11 @@ Result<void> Fallocator::fill_holes(const InodeRef& inode, Blocks blocks,
         b += run.blocks;
         continue;
       }
-      const std::uint64_t count = std::min(run.blocks, budget);
-      budget -= count;
-      reservation.hand_over(count);
-      charge.release(count);
-      for (const block::DeviceRange range : d_.ledger.allocate(*inode, count, near)) {
+      for (const block::DeviceRange range : d_.ledger.allocate(
+               *inode, std::min(run.blocks, budget), near, kMaxBatchChanges - changes.size())) {
+        budget -= range.blocks;
+        reservation.hand_over(range.blocks);
+        charge.release(range.blocks);
         changes.push_back(unwritten_extent(b, range));
         b += range.blocks;
         near = range.end();
