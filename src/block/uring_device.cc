@@ -310,6 +310,8 @@ Result<void> UringDevice::Impl::run(std::span<Transfer> transfers, Time not_afte
     submit();
   }
   reap();
+  // Otherwise one fiber could submit a whole writeback to a device that completes at once.
+  if (request.pending == 0 && opcode == IORING_OP_WRITEV) runtime.yield();
   while (request.pending > 0) {
     request.fiber = runtime.self();
     runtime.park();

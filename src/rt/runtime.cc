@@ -280,12 +280,13 @@ void Runtime::Impl::run_daemon() {
       polled = true;
       continue;
     }
-    const std::size_t batch = std::min(ready.size(), kBatch);
-    for (std::size_t i = 0; i < batch && !stopping && ready.size() > 0; i++)
+    bool overdue = false;  // a batch of fibers that each have much to do ends early
+    for (std::size_t left = std::min(ready.size(), kBatch);
+         left > 0 && !overdue && !stopping && ready.size() > 0; left--, since_poll++) {
       resume(ready.pop_front());
-    since_poll += batch;
-    // Also where a few fibers take turns and each has much to do.
-    if (since_poll >= kBatch || t - last_poll >= kLongestWithoutPoll) {
+      overdue = now() - last_poll >= kLongestWithoutPoll;
+    }
+    if (since_poll >= kBatch || overdue) {
       if (looked && ready_last.size() > 0 && !stopping) resume(ready_last.pop_front());
       if (!polls.empty() || holds) poll(/*may_block=*/false);
       looked = ready_last.size() > 0;

@@ -375,9 +375,10 @@ std::uint64_t WriteBuffer::redirty(InodeState& inode, const Segment& from, std::
   }
   // The newer data was not counted, because these blocks were about to get an extent.
   const auto recount = [&](SegmentMap& newer) {
-    for (auto& [start, segment] : newer)
-      if (start < end && first < segment.end())
-        set_fresh(inode, segment, holes(inode, start, segment.end()));
+    auto it = newer.upper_bound(first);
+    if (it != newer.begin() && std::prev(it)->second.end() > first) --it;
+    for (; it != newer.end() && it->first < end; ++it)
+      set_fresh(inode, it->second, holes(inode, it->first, it->second.end()));
   };
   if (total < end - first) {
     recount(data.dirty_);

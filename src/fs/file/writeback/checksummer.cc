@@ -99,9 +99,8 @@ void Checksummer::compute_sums(Segment& segment) {
 }
 
 void Checksummer::prepare(const InodeState& inode, WriteSet& set,
-                          std::vector<BlockIo::Write>& writes) {
+                          std::vector<BlockIo::Write>& writes, std::uint64_t& unyielded) {
   if (!applies_to(inode)) return;
-  std::uint64_t unyielded = 0;
   for (auto& [first, segment] : set.segments) {
     if (unyielded >= kSumsPerYield) {
       unyielded = 0;

@@ -24,8 +24,10 @@ class Checksummer {
   static void compute_sums(Segment& segment);
 
   // For both, the caller holds the file's write turn, and BlockIo::prevent_reuse(). They may block.
-  // Gives a placed set its sums and sum blocks, if the file is to have any.
-  void prepare(const InodeState& inode, WriteSet& set, std::vector<BlockIo::Write>& writes);
+  // Gives a placed set its sums and sum blocks, if the file is to have any. `unyielded` counts
+  // the blocks since the last yield, across the files of a round.
+  void prepare(const InodeState& inode, WriteSet& set, std::vector<BlockIo::Write>& writes,
+               std::uint64_t& unyielded);
   // Fills WriteSet::sum_blocks from Segment::sums, and adds their writes. Returns false if sums
   // must go into the records for lack of space.
   bool add_sum_blocks(const InodeState& inode, WriteSet& set, std::vector<BlockIo::Write>& writes);

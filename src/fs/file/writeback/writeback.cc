@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <mutex>
 
+#include "rt/pacer.h"
 #include "rt/wait_account.h"
 
 namespace etcfs::fs {
@@ -54,27 +55,42 @@ void Writeback::await_clusters(Job& job) const {
     job.turn.exclude_commits().unlock();
 }
 
-const Segment* Writeback::first_unreserved(const InodeState& inode) const {
-  for (const auto& [first, segment] : inode.data->buffered.dirty())
-    if (d_.policy.lacks_reservation(inode, segment)) return &segment;
-  return nullptr;
+bool Writeback::lacks_reservation(const InodeState& inode) const {
+  return std::ranges::any_of(inode.data->buffered.dirty(), [&](const auto& item) {
+    return d_.policy.lacks_reservation(inode, item.second);
+  });
 }
 
 // A segment that can no longer be written in place gets its arena back, or else a reservation.
 Result<void> Writeback::reserve_missing(const InodeRef& inode) {
-  while (const Segment* unreserved = first_unreserved(*inode)) {
-    const std::uint64_t first = unreserved->first, blocks = unreserved->blocks;
-    const auto ranges = d_.policy.writable_by_owner(*inode, first, first + blocks);
-    if (!ranges.empty() && d_.space.take_over(ranges).value_or(false)) continue;
-    SpaceReservation reservation(d_.ledger, *inode);
-    if (const auto reserved = d_.ledger.reserve_for_redirect(reservation, blocks); !reserved) {
-      inode->data->errors.record(reserved.error(), kNoSpaceRetryDelay);
-      ++space_failures_;
-      return reserved;
+  const SegmentMap& dirty = inode->data->buffered.dirty();
+  rt::Pacer pacer;
+  for (auto next = dirty.begin(); next != dirty.end();) {
+    const std::uint64_t first = next->first, blocks = next->second.blocks;
+    if (!d_.policy.lacks_reservation(*inode, next->second)) {
+      ++next;
+      if (pacer.step()) next = dirty.upper_bound(first);
+      continue;
     }
-    space_failures_ = 0;
-    WriteBuffer::attach(*inode, first, reservation);  // the segment may have changed meanwhile
+    ETCFS_CHECK(reserve_segment(inode, first, blocks));
+    pacer.step();
+    next = dirty.lower_bound(first);
   }
+  return {};
+}
+
+Result<void> Writeback::reserve_segment(const InodeRef& inode, std::uint64_t first,
+                                        std::uint64_t blocks) {
+  const auto ranges = d_.policy.writable_by_owner(*inode, first, first + blocks);
+  if (!ranges.empty() && d_.space.take_over(ranges).value_or(false)) return {};
+  SpaceReservation reservation(d_.ledger, *inode);
+  if (const auto reserved = d_.ledger.reserve_for_redirect(reservation, blocks); !reserved) {
+    inode->data->errors.record(reserved.error(), kNoSpaceRetryDelay);
+    ++space_failures_;
+    return reserved;
+  }
+  space_failures_ = 0;
+  WriteBuffer::attach(*inode, first, reservation);  // the segment may have changed meanwhile
   return {};
 }
 
@@ -116,7 +132,7 @@ void Writeback::begin_write_set(Job& job, std::uint64_t max_bytes) {
   InodeState& inode = *job.inode;
   if (!job.result || inode.gone() || !needs_flush(inode)) return;
   // The file may have changed while the round has blocked for another job.
-  if (first_unreserved(inode) || !d_.policy.sums_to_remove(inode).empty()) {
+  if (lacks_reservation(inode) || !d_.policy.sums_to_remove(inode).empty()) {
     job.result = Reason::kRetry;
     return;
   }
@@ -145,8 +161,8 @@ BlockIo::Durability Writeback::write(std::span<Job> jobs, std::uint64_t max_file
     }
     if (in_place) overwritten.push_back(job.inode->ino);
   }
-  for (Job& job : jobs)
-    if (job.set) d_.checksummer.prepare(*job.inode, *job.set, writes);
+  for (std::uint64_t unyielded = 0; Job & job : jobs)
+    if (job.set) d_.checksummer.prepare(*job.inode, *job.set, writes, unyielded);
   const auto sums_are_gone = [this] {
     return sums_removed_by_ <= d_.stream.last_committed() ||
            d_.stream.wait_committed(sums_removed_by_);

@@ -55,7 +55,8 @@ class Writeback {
 
  private:
   Result<void> run_single(const InodeRef& inode, bool data_only);
-  const Segment* first_unreserved(const InodeState& inode) const;
+  bool lacks_reservation(const InodeState& inode) const;
+  Result<void> reserve_segment(const InodeRef& inode, std::uint64_t first, std::uint64_t blocks);
   Result<void> reserve_missing(const InodeRef& inode);
   void await_clusters(Job& job) const;
   void remove_sums(Job& job);
