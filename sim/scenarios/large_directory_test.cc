@@ -247,5 +247,15 @@ TEST(LargeDirectory, AKernelThatCannotEvictKeepsATrimmedFileInUse) {
       /*trims=*/true);
 }
 
+TEST(LargeDirectory, ThePathOfAVolumeInItIsFoundPageByPage) {
+  with_crowd(200, [](Crowd& c) {
+    ASSERT_EQ(c.a.mkdir("d/f0100x"), 0);
+    c.a.control({.operation = meta::ControlOperation::kCreateVolume,
+                 .parent = c.a.stat("d/f0100x").ino,
+                 .name = "v"});
+    EXPECT_EQ(c.b.control({}).volumes.at(0).parent_path, "/d/f0100x");
+  });
+}
+
 }  // namespace
 }  // namespace etcfs::sim

@@ -4,16 +4,33 @@
 
 namespace etcfs::fs {
 
-// The cache has the entry already if the client has just resolved the path.
-Result<void> DirectoryPaths::find_link(Attempt& a, Ino directory) {
+// A small directory has the entry in the cache if the client has just resolved the path. A large
+// one is searched in slices, between which a rename can move the entry behind the search.
+Result<void> DirectoryPaths::find_link(Attempt& a, Ino directory, Search& search) {
+  constexpr std::size_t kEntriesPerAttempt = 8192;
   ETCFS_TRY(const InodeRef inode, a.inode(directory, LockMode::kShared));
   const Ino parent = inode->rec().parent;
   FamilyState* above = a.names(parent.family(), LockMode::kShared);
   if (!above) return Reason::kRetry;
-  for (const auto& [name, entry] : above->names.entries())
-    if (entry.ino.is_directory()) links_.insert_or_assign(entry.ino, Link{parent, name});
+  if (search.next.empty()) search.changed = inode->rec().ctime;
+  const Directory::Entries& entries = above->names.entries();
+  auto next = entries.lower_bound(search.next);
+  for (std::size_t n = 0; next != entries.end() && n < kEntriesPerAttempt; ++next, ++n)
+    if (const auto& [name, entry] = *next; entry.ino.is_directory())
+      links_.insert_or_assign(entry.ino, Link{parent, name});
   if (links_.contains(directory)) return {};
-  return a.complete(*above) ? Reason::kCorrupt : Reason::kRetry;
+  if (!a.entries_from(*above, search.next)) return Reason::kRetry;
+  const std::string_view gap = above->names.known().gap_from(search.next);
+  search.next = next != entries.end() && next->first < gap ? next->first : gap;
+  if (search.next >= NameRanges::end_of_names()) {
+    if (search.changed == inode->rec().ctime) return Reason::kCorrupt;
+    search.next.clear();
+  }
+  a.need_task([]() -> Result<void> {
+    rt::yield_to_all();
+    return {};
+  });
+  return Reason::kRetry;
 }
 
 Result<std::string> DirectoryPaths::path_of(Ino directory) {
@@ -21,8 +38,9 @@ Result<std::string> DirectoryPaths::path_of(Ino directory) {
   std::set<Ino> visited;
   for (Ino at = directory; at != kRootIno; at = links_[at].parent) {
     if (!visited.insert(at).second) return Reason::kCorrupt;
-    if (!links_.contains(at))
-      ETCFS_CHECK(runner_.run(Access::kRead, [&](Attempt& a) { return find_link(a, at); }));
+    Search search;
+    const auto find = [&](Attempt& a) { return find_link(a, at, search); };
+    if (!links_.contains(at)) ETCFS_CHECK(runner_.run(Access::kRead, find));
     path.insert(0, '/' + links_[at].name);
   }
   return path.empty() ? "/" : path;

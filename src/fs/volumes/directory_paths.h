@@ -21,9 +21,13 @@ class DirectoryPaths {
     Ino parent;
     std::string name;
   };
+  struct Search {
+    WallTime changed;  // the directory's ctime at the start, which a rename sets
+    std::string next;  // the first name of its parent that has not been examined
+  };
 
-  // Adds the directory to `links_`, together with its siblings.
-  Result<void> find_link(Attempt& a, Ino directory);
+  // Adds the directory to `links_`, together with the siblings that it passes.
+  Result<void> find_link(Attempt& a, Ino directory, Search& search);
 
   OperationRunner& runner_;
   std::map<Ino, Link> links_;
