@@ -236,7 +236,7 @@ TEST_P(Allocate, TruncateGivesBackWhatIsReservedBehindTheEnd) {
     ASSERT_TRUE(n.io.truncate(f, 5000));
     EXPECT_EQ(n.io.blocks512(*f), 16u);
     ASSERT_TRUE(n.fsync(f));
-    EXPECT_EQ(mapped_blocks(f->rec().extents, UINT64_MAX), 2u);
+    EXPECT_EQ(meta::count_blocks(f->rec().extents), 2u);
     EXPECT_EQ(n.io.blocks512(*f), 16u);
   });
 }

@@ -137,15 +137,6 @@ std::uint64_t written_end(const Extents& extents) {
   return last == extents.rend() ? 0 : last->file_end();
 }
 
-std::uint64_t mapped_blocks(const Extents& extents, std::uint64_t end) {
-  std::uint64_t n = 0;
-  for (const meta::Extent& e : extents) {
-    if (e.file_block >= end) break;
-    n += std::min(e.file_end(), end) - e.file_block;
-  }
-  return n;
-}
-
 bool valid_extents(const Extents& extents) {
   constexpr std::uint64_t kMostBlocks = (kMaxFileBytes >> kBlockShift) + 1;
   std::uint64_t end = 0;

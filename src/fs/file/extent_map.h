@@ -51,8 +51,6 @@ std::int64_t apply_changes(Extents& extents, std::span<const MapChange> changes)
 void cut_extents(Extents& extents, std::uint64_t block);
 // The end of the last extent that holds data; what is only reserved may lie behind it.
 std::uint64_t written_end(const Extents& extents);
-// Blocks that have a place, below file block `end`.
-std::uint64_t mapped_blocks(const Extents& extents, std::uint64_t end);
 // Sorted, not empty, not overlapping, within what a file can have?
 bool valid_extents(const Extents& extents);
 

@@ -136,7 +136,7 @@ TEST(ExtentRecords, RandomChangesAcrossAnUpgradeMatchTheStoredRecords) {
           n.write(file, at + w.random(300) * kBlockBytes, Bytes(kBlockBytes));
         const Extents in_memory = n.io.committed_extents(file).value();
         ASSERT_TRUE(in_memory == w.extents(kLaidOutFile)) << "seed " << seed << ", round " << round;
-        ASSERT_EQ(n.io.blocks512(*file), 8 * mapped_blocks(in_memory, UINT64_MAX));
+        ASSERT_EQ(n.io.blocks512(*file), 8 * meta::count_blocks(in_memory));
       }
     });
   }

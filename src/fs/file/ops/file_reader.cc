@@ -7,11 +7,13 @@
 #include <utility>
 #include <vector>
 
+#include "rt/pacer.h"
+
 namespace etcfs::fs {
 namespace {
 
 constexpr std::uint64_t kLongCopyBytes = 128 * kKiB;
-constexpr std::size_t kRunsPerYield = 4096, kMaxCountedExtents = 100'000;
+constexpr std::size_t kMaxCountedExtents = 100'000;
 alignas(64) constexpr std::array<std::byte, 128 * kKiB> kHoleBytes{};
 
 void append_zeros(ReadReply& reply, std::size_t bytes) {
@@ -133,10 +135,10 @@ void FileReader::plan_reads(const InodeState& inode, std::uint64_t first, std::u
 
 Result<std::uint64_t> FileReader::seek(const InodeRef& inode, std::uint64_t offset, SeekWhat what) {
   Result<void> loaded;
-  std::size_t runs = 0;
+  rt::Pacer pacer;
   const Result<std::uint64_t> found =
       seek_in(inode->size(), offset, what, [&](std::uint64_t block, std::uint64_t end) {
-        if (++runs % kRunsPerYield == 0) rt::yield_to_all();
+        pacer.step();
         loaded = extents_.load(inode, block, block + 1);
         if (!loaded) return MapRun{.blocks = end - block};
         return inode->data ? placed_at(*inode, block, end) : published_at(*inode, block, end);
