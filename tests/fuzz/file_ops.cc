@@ -2,6 +2,7 @@
 #include <fcntl.h>
 #include <linux/falloc.h>
 #include <sys/mman.h>
+#include <sys/mount.h>
 #include <sys/sendfile.h>
 #include <sys/uio.h>
 #include <unistd.h>
@@ -246,8 +247,13 @@ void Fuzzer::sync(File& f) {
 void Fuzzer::advise(File& f) {
   if (options_.drop_caches && one_in(20)) {
     note(f, "drop caches");
-    int fd = ::open("/proc/sys/vm/drop_caches", O_WRONLY);
-    expect(f, fd >= 0 && ::write(fd, "3", 1) == 1 && ::close(fd) == 0, "drop_caches");
+    // A remount drops the unused names of one filesystem, and with them the inodes and their pages.
+    for (const std::string& top : options_.tops) {
+      const int fd = ::fspick(AT_FDCWD, (top + "/..").c_str(), FSPICK_CLOEXEC);
+      expect(f, fd >= 0 && ::fsconfig(fd, FSCONFIG_CMD_RECONFIGURE, nullptr, nullptr, 0) == 0,
+             "remount");
+      ::close(fd);
+    }
     return;
   }
   Descriptor& d = descriptor(f, false);

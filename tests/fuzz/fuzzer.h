@@ -36,7 +36,7 @@ struct Options {
   uint64_t seed = 0;
   int process = 0;
   int files = 24;
-  bool drop_caches = false;          // of the whole machine, now and then
+  bool drop_caches = false;          // now and then, of the mounts whose roots hold the tops
   std::vector<std::string> without;  // kinds of operations that are left out
   std::string only_file;             // replaces the process's own files, and never grows
 };

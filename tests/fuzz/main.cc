@@ -157,7 +157,7 @@ int main(int argc, char** argv) {
   app.add_option("--seconds", a.seconds);
   app.add_option("--processes", a.processes)->check(CLI::Range(1, 16));
   app.add_option("--files", a.files, "Of each process");
-  app.add_flag("--drop-caches", a.drop_caches, "Of the whole machine, now and then");
+  app.add_flag("--drop-caches", a.drop_caches, "Of the mounts, now and then");
   app.add_option("--without", a.without, "Kinds of operations to leave out")->delimiter(',');
   app.add_option("--remount", a.remount,
                  "Command that mounts all again; all is compared once more");
