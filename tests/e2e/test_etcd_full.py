@@ -88,11 +88,12 @@ class Ceiling(Bed):
 class Extents(Bed):
     etcd_args = ("--quota-backend-bytes", str(8 * MB))
     mount_args = ()  # the nodes learn the quota from etcd
+    login = ()
 
     def test_scattered_writes_are_refused_and_the_accepted_ones_commit(self):
         for batch in range(46):  # three quarters of the quota
             puts = "".join(f"put foreign/{batch}/{i} {'y' * 1100}\n" for i in range(100))
-            subprocess.run(["etcdctl", "--endpoints", self.bed.endpoints, "txn"], input=f"\n{puts}\n\n",
+            subprocess.run(["etcdctl", "--endpoints", self.bed.endpoints, *self.login, "txn"], input=f"\n{puts}\n\n",
                            text=True, capture_output=True, check=True)
         accepted = 0
         with open(self.a / "image", "wb", buffering=0) as image:
@@ -107,7 +108,27 @@ class Extents(Bed):
         with open(self.b / "image", "rb") as image:
             self.assertEqual([b"over", b"data", b""],
                              [os.pread(image.fileno(), 4, n * MB) for n in (0, accepted - 1, accepted)])
-        self.assertEqual("", self.etcdctl("alarm", "list").stdout.strip())
+        self.assertEqual("", self.etcdctl(*self.login, "alarm", "list").stdout.strip())
+
+
+class ExtentsWithoutRoot(Extents):
+    """As in docs/install.md. etcd 3.5 then lets the nodes call neither Status nor Compact."""
+
+    nodes = ()
+    etcd_args = (*Extents.etcd_args, "--auto-compaction-retention", "2s", "--bcrypt-cost", "4")
+    login = ("--user", "root:secret")
+
+    def setUp(self):
+        for command in ("user add root:secret", "role add root", "user grant-role root root", "user add app:word",
+                        "role add app", f"role grant-permission app --prefix=true readwrite /etcfs/{self.bed.fs}/",
+                        "user grant-role app app", "auth enable"):
+            self.etcdctl(*command.split())
+        self.addCleanup(self.etcdctl, *self.login, "auth", "disable")
+        (self.bed.dir / "password").write_text("word")
+        for node in "ab":
+            self.bed.mount(node, "--user", "app", "--password-file", self.bed.dir / "password", "--external-compaction")
+            self.addCleanup(self.bed.umount, node)
+            setattr(self, node, self.bed.mountpoint(node))
 
 
 class Alarm(Bed):
