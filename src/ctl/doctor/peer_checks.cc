@@ -49,7 +49,7 @@ void check_peer_channel(const Overview& overview, Checks& checks) {
     nodes.push_back(&node);
     hosts.insert(node.live->host);
   }
-  if (nodes.empty()) return checks.push_back({kPeerCheck, Level::kSkipped, "no node is mounted"});
+  if (nodes.empty()) return checks.push_back({kPeerCheck, Level::kSkipped, "no node is live"});
   const std::unique_ptr<peer::Transport> transport = peer::make_tls_transport({});
   Checks results(nodes.size());
   rt::Group probes(rt::Runtime::current(), "probes");
