@@ -148,6 +148,8 @@ void Space::Impl::dispatch(const meta::WatchBatch& batch) {
     const auto freed = session.keys().parse_freed(event.kv.key);
     if (freed ? inbox.apply(freed->arena, event) : queue.apply(event)) any = true;
     if (!freed) throttle.note_shortage(rt::now());
+    if (freed && ownership.inherited().contains(freed->arena))
+      ownership.note_freed_key(freed->arena);
   }
   delivered = batch.revision;
   if (!batch.events.empty()) throttle.note_batch(rt::now());

@@ -339,7 +339,8 @@ void EtcdCare::Impl::compact(const meta::Kv::Status& s) {
   const bool steps_in = size.awaited() && target > *size.awaited() &&
                         (requested() || (pressed && (!membership || now >= expected)));
   if (!due || target <= compacted || !(steps_in || my_turn())) return;
-  if (!pressed) {  // a snapshot that is being created reads at the revision of its intent
+  // A snapshot that is being created reads at the revision of its intent.
+  if (!alarmed && (!pressed || used < size.part(meta::kFullFill))) {
     const auto intent = kv.range({.key = meta::VolumeKeys(keys).intent()}, {}, now + kDeadline);
     if (!intent) return;
     if (!intent->kvs.empty()) target = std::min(target, intent->kvs[0].mod_revision);

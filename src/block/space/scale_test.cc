@@ -168,6 +168,24 @@ TEST(ManyArenas, AMigrationAfterAReloadMovesOnlyItsOwn) {
   });
 }
 
+TEST(ManyArenas, AFreeInAnInheritedArenaIsMergedAtOnce) {
+  with_arenas(8300, [](World& w) {
+    store_arenas(w, 8192, {"a", Epoch{1}, kBlocks});
+    Node a(w, "a"), b(w, "b");
+    b.start();
+    a.space.continue_epoch(1);
+    a.start();
+    a.space.restored();
+    rt::sleep_for(2s);
+    const DeviceRange freed{5000 * kBlocks, 7};
+    meta::Step step;
+    b.space.release(step, {&freed, 1});
+    b.stream.append(std::move(step));
+    rt::sleep_for(1s);
+    EXPECT_EQ(w.arena(5000).used_blocks, kBlocks - 7);
+  });
+}
+
 TEST(ManyArenas, ATrimClaimsThemInBatches) {
   with_arenas(1000, [](World& w) {
     Node a(w, "a");

@@ -16,6 +16,13 @@ constexpr std::uint64_t kFlattenPartBlocks = 8 * kMiB >> kBlockShift;
 constexpr std::size_t kFlattenedAtOnce = 16;
 constexpr Nanos kFlattenPause = 20ms;
 
+Result<bool> is_orphan(const volume::Catalog& catalog, Ino ino) {
+  ETCFS_TRY(const auto stored, catalog.get(catalog.tree_keys().inode(ino)));
+  if (!stored) return false;
+  ETCFS_TRY(const meta::Inode record, meta::decode_inode(stored->value));
+  return record.nlink == 0;
+}
+
 }  // namespace
 
 Result<VolumeFlattener::Borrowed> VolumeFlattener::find_borrowed(VolumeId id, Task& task) const {
@@ -80,12 +87,16 @@ Result<void> VolumeFlattener::copy_part(Borrowed& borrowed, Borrowed::File& rest
 }
 
 Result<void> VolumeFlattener::copy_file(Borrowed& borrowed, Borrowed::File rest, Task& task) const {
-  while (rest.first < rest.end) {
+  for (bool stale = false; rest.first < rest.end;) {
     ETCFS_CHECK(task.report("copying blocks", borrowed.copied, borrowed.total));
-    const Result<void> copied = copy_part(borrowed, rest);
+    const Result<void> copied = stale ? Result<void>(Reason::kStale) : copy_part(borrowed, rest);
     if (copied) continue;
-    if (copied.error() == Reason::kStale) break;  // it has been deleted
-    if (copied.error() == Reason::kNoSpace) {
+    stale = copied.error() == Reason::kStale;
+    if (stale) {  // a large file borrows blocks until the last slice of its deletion
+      ETCFS_TRY(const bool deleting, is_orphan(d_.catalog, rest.ino));
+      if (!deleting) break;
+      rt::sleep_for(kFlattenPause);
+    } else if (copied.error() == Reason::kNoSpace) {
       ETCFS_CHECK(gather_space(std::min(rest.end - rest.first, borrowed.total)));
     } else if (copied.error() == Reason::kWouldBlock) {  // others write much, or take a snapshot
       rt::sleep_for(kFlattenPause);

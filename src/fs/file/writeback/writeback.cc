@@ -65,16 +65,20 @@ bool Writeback::lacks_reservation(const InodeState& inode) const {
 Result<void> Writeback::reserve_missing(const InodeRef& inode) {
   const SegmentMap& dirty = inode->data->buffered.dirty();
   rt::Pacer pacer;
-  for (auto next = dirty.begin(); next != dirty.end();) {
-    const std::uint64_t first = next->first, blocks = next->second.blocks;
-    if (!d_.policy.lacks_reservation(*inode, next->second)) {
-      ++next;
-      if (pacer.step()) next = dirty.upper_bound(first);
-      continue;
+  // A reservation may block, and earlier segments may need one by then.
+  for (bool again = true; std::exchange(again, false);) {
+    for (auto next = dirty.begin(); next != dirty.end();) {
+      const std::uint64_t first = next->first, blocks = next->second.blocks;
+      if (!d_.policy.lacks_reservation(*inode, next->second)) {
+        ++next;
+        if (pacer.step()) next = dirty.upper_bound(first);
+        continue;
+      }
+      ETCFS_CHECK(reserve_segment(inode, first, blocks));
+      pacer.step();
+      next = dirty.lower_bound(first);
+      again = true;
     }
-    ETCFS_CHECK(reserve_segment(inode, first, blocks));
-    pacer.step();
-    next = dirty.lower_bound(first);
   }
   return {};
 }
