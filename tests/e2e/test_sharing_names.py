@@ -15,9 +15,22 @@ import time
 
 import testbed
 from testbed import RENAME_EXCHANGE, RENAME_NOREPLACE, libc, renameat2, workers
+from testbed.linux_calls import kernel_shows_stacks
 from testbed.workers import Counters, opened, rounds, together
 
 WAIT_S = 60  # for the other worker of a pair
+
+
+def rename_moved(old, new, flags=0):
+    """Renames a directory that another node may have moved. Without kernel stacks, the manual says to stat it first."""
+    for last_attempt in [False] * (0 if kernel_shows_stacks() else 100) + [True]:
+        try:
+            return renameat2(old, new, flags)
+        except OSError as error:
+            if error.errno != errno.ESTALE or last_attempt:
+                raise
+        for path in old, new:
+            os.path.exists(path)
 
 
 class Dirent(ctypes.Structure):
@@ -111,7 +124,7 @@ class Names(testbed.Case):
                 if i % 2 == me:
                     time.sleep(rng.uniform(0, 0.15))  # the workload: each is first at times
                 try:
-                    os.rename(src, dst)
+                    rename_moved(src, dst)
                     won[me] = 1
                 except OSError as e:
                     assert e.errno in (errno.ENOENT, errno.EINVAL), e
@@ -127,7 +140,7 @@ class Names(testbed.Case):
                 meet.wait(WAIT_S)
                 if winner == me:
                     wins[me] += 1
-                    os.rename(dst, src)
+                    rename_moved(dst, src)
                     assert tree(top) == begin, f"round {i}"
 
         together(("a", work, self.da, 0), ("b", work, self.db, 1), seconds=200)
@@ -241,7 +254,7 @@ class Names(testbed.Case):
         """The kernel keeps its entry of the directory, wherever the first exchanges have left that."""
         def exchange(top):
             for _ in range(4):
-                renameat2(top / "p/one", top / "q/two", RENAME_EXCHANGE)
+                rename_moved(top / "p/one", top / "q/two", RENAME_EXCHANGE)
 
         for name in map(str, range(rounds(30))):
             here, there = self.da / name, self.db / name
@@ -258,7 +271,7 @@ class Names(testbed.Case):
         with opened(self.db / "p/d", os.O_RDONLY) as fd:
             self.bed.kill_serving("b")
             os.rename(self.da / "p/d", self.da / "q/d")
-            os.rename(self.db / "q/d", self.db / "r/d")
+            rename_moved(self.db / "q/d", self.db / "r/d")
             self.assertEqual(os.fstat(fd).st_ino, os.stat(self.da / "r/d").st_ino)
 
     def test_exchange_of_file_and_directory(self):
@@ -272,7 +285,7 @@ class Names(testbed.Case):
 
         def exchange(top):
             for _ in range(count):
-                renameat2(top / "p/one", top / "q/two", RENAME_EXCHANGE)
+                rename_moved(top / "p/one", top / "q/two", RENAME_EXCHANGE)
 
         def look(top):
             """One moment or another: each name is the one or the other."""
@@ -287,12 +300,12 @@ class Names(testbed.Case):
             self.assertEqual(b"file", (here / "p/one").read_bytes())
             self.assertEqual(b"child", (here / "q/two/child").read_bytes())
             self.assertEqual((2, 3), tuple(os.stat(here / d).st_nlink for d in "pq"))
-            renameat2(there / "p/one", there / "q/two", RENAME_EXCHANGE)
+            rename_moved(there / "p/one", there / "q/two", RENAME_EXCHANGE)
             self.assertEqual(b"file", (here / "q/two").read_bytes())
             self.assertEqual(["child"], os.listdir(here / "p/one"))
             self.assertEqual((3, 2), tuple(os.stat(here / d).st_nlink for d in "pq"))
             self.assertEqual(os.stat(here / "p").st_ino, os.stat(f"{here}/p/one/..").st_ino)
-            renameat2(here / "q/two", here / "p/one", RENAME_EXCHANGE)
+            rename_moved(here / "q/two", here / "p/one", RENAME_EXCHANGE)
 
     def test_directory_moved_there_and_back_here(self):
         """By a program that calls rename at once: nothing has looked the new path up before."""
@@ -302,10 +315,10 @@ class Names(testbed.Case):
             os.mkdir(here / "p/d")
             self.assertEqual(2, os.stat(there / "p/d").st_nlink)  # in the kernel's cache
             os.rename(here / "p/d", here / "q/d")
-            renameat2(there / "q/d", there / "p/d", 0)
+            rename_moved(there / "q/d", there / "p/d")
             os.stat(here / "p/d")
             os.rename(there / "p/d", there / "q/e")
-            renameat2(here / "q/e", here / "p", RENAME_EXCHANGE)
+            rename_moved(here / "q/e", here / "p", RENAME_EXCHANGE)
             self.assertEqual(["e"], os.listdir(there / "q"))
             self.assertEqual([], os.listdir(there / "p"))
             shutil.rmtree(there / "p")
