@@ -62,6 +62,9 @@ class Ceiling(Bed):
         self.assertEqual(errno.ENOSPC, raised.exception.errno)
         print(f"{len(made)} files, {self.used() / MB:.1f} MiB in use", file=sys.stderr)
         self.assertLess(self.used(), 0.95 * QUOTA_MB * MB)
+        (self.bed.dir / "stale.toml").write_text('etcd-quota = "8M"\n')
+        self.assertIn("etcd's own quota is 64",
+                      self.bed.ctl("doctor", "--config", self.bed.dir / "stale.toml", check=False).stdout)
 
         def refused(top):
             try:

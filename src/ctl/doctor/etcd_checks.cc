@@ -97,6 +97,12 @@ Check check_quota(const Context& context, const meta::Kv::Status& status) {
   const std::string detail =
       fmt::format("{} in use, file {}, quota {} ({})", human_bytes(used), human_bytes(file),
                   human_bytes(quota), reported ? "reported by etcd" : "the option etcd-quota");
+  const std::uint64_t real =
+      cluster::effective_quota(context.kv, status, {.quota_bytes = quota}, context.deadline());
+  if (real > quota && file >= quota / 10 * 7)
+    return {"etcd-quota", used >= quota / 10 * 8 ? kError : kWarning, detail,
+            fmt::format("etcd's own quota is {}. Remove or raise etcd-quota on each node.",
+                        human_bytes(real))};
   if (used >= quota / 10 * 9)
     return {"etcd-quota", kError, detail,
             "Raise --quota-backend-bytes and etcd-quota first: deleting files needs room too."};
