@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <iterator>
+#include <unordered_map>
 #include <utility>
 
 #include "base/assert.h"
@@ -261,16 +262,17 @@ std::uint64_t ExtentUpdate::start_of_tail(std::uint64_t end) const {
 bool ExtentUpdate::device_order_pays(const ExtentView::Refs& fragments) const {
   if (fragments.size() <= std::min(kManyFragments, max_changes_)) return false;
   const std::size_t chunks_per_step = max_ops_ / meta::kKeysPerMapChunk;
-  std::set<std::uint64_t> all, of_step;
-  std::size_t in_file_order = 0, changes = 0;
+  std::unordered_map<std::uint64_t, std::size_t> all;  // map chunks, each with its last step
+  std::size_t in_file_order = 0, changes = 0, step = 1, of_step = 0;
   for (const meta::Extent& e : fragments) {
-    if (of_step.size() == chunks_per_step || ++changes % max_changes_ == 0) {
-      of_step.clear();
+    if (of_step == chunks_per_step || ++changes % max_changes_ == 0) {
+      ++step;
+      of_step = 0;
       in_file_order += extents().tail().size() * kExtentBytes / 2;
     }
-    if (!of_step.insert(map_chunk(e.device_block)).second) continue;
+    if (std::exchange(all[map_chunk(e.device_block)], step) == step) continue;
+    ++of_step;
     in_file_order += kMapChunkBytes;
-    all.insert(map_chunk(e.device_block));
   }
   const std::size_t rewrites = 2 + all.size() / chunks_per_step / 2;
   return all.size() * kMapChunkBytes + rewrites * fragments.size() * kExtentBytes < in_file_order;
@@ -302,11 +304,11 @@ bool ExtentUpdate::truncate_fragments(std::uint64_t new_size) {
   std::copy_if(first, last, std::back_inserter(fragments),
                [](const meta::Extent& e) { return e.blocks <= meta::kArenaChunkBlocks; });
   // A borrowed extent cannot be marked unwritten.
-  if (!device_order_pays(fragments) ||
-      std::any_of(first, last, [](const meta::Extent& e) { return e.borrowed(); })) {
-    tail_.fragmented = false;
-    return false;
-  }
+  tail_.fragmented =
+      std::none_of(first, last, [](const meta::Extent& e) { return e.borrowed(); }) &&
+      device_order_pays(fragments);
+  if (pace_ == Pace::kYield && !batch_.started && fragments.size() > kManyFragments) rt::yield();
+  if (!tail_.fragmented) return false;
   if (batch_.started) {
     commit(truncated_size(new_size), false);
     return true;
