@@ -57,6 +57,13 @@ class Names(testbed.Case):
         self.resolve_to(None)
         self.expect_commits()
 
+    def test_a_refused_lookup_touches_no_closed_descriptor(self):
+        trace = self.bed.dir / "shutdowns"
+        ctl = [testbed.bin_dir() / "etcfsctl", "df", "--etcd", "none.test", "--fs", "none", "--timeout", "2"]
+        self.assertEqual(1, run(["strace", "-f", "-e", "trace=shutdown", "-o", trace, *ctl], check=False).returncode)
+        self.assertIn("exited with 1", trace.read_text())
+        self.assertNotIn("EBADF", trace.read_text())
+
     def test_the_old_address_works_while_the_names_do_not_resolve(self):
         self.outage(3, OLD)
         self.expect_commits()

@@ -1,7 +1,14 @@
 #include "meta/etcd/endpoint.h"
 
+#include <cstdlib>
+
 namespace etcfs::meta::etcd {
 namespace {
+
+// If a name server refuses a query, the default resolver of gRPC 1.51 shuts down a descriptor that
+// c-ares has closed. That can be another socket of this process by then. This runs before main(),
+// and so before any other thread reads the environment.
+[[maybe_unused]] const int kUseSystemResolver = ::setenv("GRPC_DNS_RESOLVER", "native", 0);
 
 grpc::ChannelArguments channel_arguments(std::chrono::milliseconds connect_limit) {
   grpc::ChannelArguments args;
