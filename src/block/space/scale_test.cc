@@ -153,14 +153,21 @@ TEST(ManyArenas, AMigrationReadsOnlyItsOwn) {
   });
 }
 
-TEST(ManyArenas, AMigrationAfterAReloadMovesOnlyItsOwn) {
-  with_arenas(8300, [](World& w) {
+// Node A has inherited 8,192 full arenas. The body gets node B.
+void after_a_reload(const std::function<void(World&, Node&)>& body) {
+  with_arenas(8300, [&](World& w) {
     store_arenas(w, 8192, {"a", Epoch{1}, kBlocks});
     Node a(w, "a"), b(w, "b");
     b.start();
     a.space.continue_epoch(1);
     a.start();
     a.space.restored();
+    body(w, b);
+  });
+}
+
+TEST(ManyArenas, AMigrationAfterAReloadMovesOnlyItsOwn) {
+  after_a_reload([](World& w, Node& b) {
     const DeviceRange overwritten{5000 * kBlocks, 1};
     b.space.want_arenas({&overwritten, 1}, {.waits = true, .waits_for_owner = true});
     EXPECT_TRUE(b.space.owns(overwritten));
@@ -169,13 +176,7 @@ TEST(ManyArenas, AMigrationAfterAReloadMovesOnlyItsOwn) {
 }
 
 TEST(ManyArenas, AFreeInAnInheritedArenaIsMergedAtOnce) {
-  with_arenas(8300, [](World& w) {
-    store_arenas(w, 8192, {"a", Epoch{1}, kBlocks});
-    Node a(w, "a"), b(w, "b");
-    b.start();
-    a.space.continue_epoch(1);
-    a.start();
-    a.space.restored();
+  after_a_reload([](World& w, Node& b) {
     rt::sleep_for(2s);
     const DeviceRange freed{5000 * kBlocks, 7};
     meta::Step step;
