@@ -21,16 +21,8 @@ def minimal(release, packages=(), purpose="build"):
     path = CACHE / (f"{release}-{purpose}" if packages else release)
     if not path.exists():
         testbed.say(f"creating {path}")
-        partial = path.with_suffix(".partial")
-        CACHE.mkdir(parents=True, exist_ok=True)
-        run(["rm", "-rf", "--one-file-system", partial])
-        proxies = run(["apt-config", "dump", "Acquire::http", "Acquire::https"]).stdout.splitlines()
-        mirror = subprocess.check_output([testbed.REPO / "packaging/debian-mirror"], text=True).strip()
-        run(["mmdebstrap", "--variant=apt", "--dpkgopt=force-unsafe-io", "--skip=cleanup/apt/lists",
-             '--aptopt=Acquire::Languages "none"', '--aptopt=Acquire::Retries "3"',
-             *(f"--aptopt={line}" for line in proxies), *(f"--include={name}" for name in packages),
-             release, partial, mirror], timeout=1800)
-        partial.rename(path)
+        run([testbed.REPO / "packaging/make-root", release, path, *(f"--include={name}" for name in packages)],
+            timeout=1800)
     return path
 
 

@@ -25,10 +25,8 @@ def root_tree(extra_packages: Sequence[str]) -> Path:
     packages = sorted({*ROOT_PACKAGES, *extra_packages})
 
     def build(entry: Path) -> None:
-        run("unshare", "--mount", "mmdebstrap", "--mode=root", "--variant=apt", "--architectures=amd64",
-            f"--keyring={KEYRING}", "--include=" + ",".join(packages), "--dpkgopt=force-unsafe-io",
-            "--dpkgopt=path-exclude=/usr/share/locale/*", "--skip=cleanup/apt/lists",
-            "bookworm", entry / "tree", mirror())
+        run(TOP / "packaging/make-root", "bookworm", entry / "tree", "--architectures=amd64", f"--keyring={KEYRING}",
+            "--include=" + ",".join(packages), "--dpkgopt=path-exclude=/usr/share/locale/*")
 
     return cached("root", packages, build) / "tree"
 
