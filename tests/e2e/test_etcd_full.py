@@ -122,14 +122,10 @@ class ExtentsWithoutRoot(Extents):
     login = ("--user", "root:secret")
 
     def setUp(self):
-        for command in ("user add root:secret", "role add root", "user grant-role root root", "user add app:word",
-                        "role add app", f"role grant-permission app --prefix=true readwrite /etcfs/{self.bed.fs}/",
-                        "user grant-role app app", "auth enable"):
-            self.etcdctl(*command.split())
-        self.addCleanup(self.etcdctl, *self.login, "auth", "disable")
-        (self.bed.dir / "password").write_text("word")
+        password = self.bed.enable_auth()
+        self.addCleanup(self.bed.disable_auth)
         for node in "ab":
-            self.bed.mount(node, "--user", "app", "--password-file", self.bed.dir / "password", "--external-compaction")
+            self.bed.mount(node, "--user", "app", "--password-file", password, "--external-compaction")
             self.addCleanup(self.bed.umount, node)
             setattr(self, node, self.bed.mountpoint(node))
 

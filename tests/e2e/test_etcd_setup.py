@@ -19,14 +19,9 @@ class EtcdSetup(CtlCase):
     def test_a_user_with_rights_on_the_prefix_only(self):
         version = tuple(map(int, re.findall(r"\d+", self.report("status", *self.config("fs"))["etcd"]["version"])))
         root_only = version >= {4: (3, 4, 42), 5: (3, 5, 28)}.get(version[1], (3, 6, 9))
-        for command in ("user add root:secret", "role add root", "user grant-role root root", "user add app:word",
-                        "role add app", "role grant-permission app --prefix=true readwrite /etcfs/test/",
-                        "role grant-permission app --prefix=true read /etcfs/readable/",
-                        "user grant-role app app", "auth enable"):
-            self.etcdctl(*command.split())
-        self.addCleanup(self.etcdctl, "--user", "root:secret", "auth", "disable")
-        (self.bed.dir / "password").write_text("word")
-        login = {"user": "app", "password-file": self.bed.dir / "password"}
+        password = self.bed.enable_auth("read /etcfs/readable/")
+        self.addCleanup(self.bed.disable_auth)
+        login = {"user": "app", "password-file": password}
         config = self.config("app", **login)
         point = self.mount("a", config)
         quiet = self.mount("b", self.config("external", **login, **{"external-compaction": "true"}))
