@@ -238,6 +238,7 @@ void ArenaMap::give_back(DeviceRange range) {
 
 // Counts `range` as free. Looks no further than a chunk to each side.
 std::uint64_t ArenaMap::bound_of_run_around(DeviceRange range) const {
+  if (run_bound_ >= kArenaChunkBlocks) return free_;
   const std::uint64_t at = range.block - span_.block;
   std::uint64_t before = 0;
   while (before < std::min(at, kArenaChunkBlocks) && !used_.test(at - before - 1)) {

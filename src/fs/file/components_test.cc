@@ -230,8 +230,11 @@ TEST(WriteBuffer, PartialWriteSetDoesNotCoverTheRemainingData) {
   with_components([](FileParts& c) {
     c.make_dirty(0, 2);
     c.make_dirty(5, 2);
-    EXPECT_EQ(c.buffer.begin_write_set(c.file, kBlockBytes, [](WriteSet&) {}).size,
-              5 * kBlockBytes);
+    const BufferedData& buffered = c.data->buffered;
+    EXPECT_EQ(buffered.next_set_end({.bytes = kBlockBytes}), 5u);
+    EXPECT_EQ(buffered.next_set_end({.segments = 1}), 5u);
+    EXPECT_EQ(buffered.next_set_end({.bytes = 3 * kBlockBytes, .segments = 2}), UINT64_MAX);
+    EXPECT_EQ(c.buffer.begin_write_set(c.file, 5, [](WriteSet&) {}).size, 5 * kBlockBytes);
     EXPECT_EQ(c.buffer.dirty_files().size(), 1u);
   });
 }

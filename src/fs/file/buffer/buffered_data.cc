@@ -16,6 +16,23 @@ const Segment* find_segment(const SegmentMap& map, std::uint64_t block) {
   return block < s.end() ? &s : nullptr;
 }
 
+std::uint64_t BufferedData::next_set_end(WriteSetLimit limit) const {
+  if (dirty_blocks_ * kBlockBytes <= limit.bytes && dirty_.size() <= limit.segments)
+    return UINT64_MAX;
+  WriteSetLimit taken{0, 0};
+  const Segment* last = nullptr;
+  for (const auto& [first, next] : dirty_) {
+    // The segments of one allocation cluster stay together, so that they get one extent.
+    const bool same_cluster = last && last->end() == first && first % kSegmentBlocks != 0 &&
+                              (last->padding.any() || next.padding.any());
+    if (last && !same_cluster && (taken.bytes >= limit.bytes || taken.segments >= limit.segments))
+      return first;
+    taken = {taken.bytes + next.blocks * kBlockBytes, taken.segments + 1};
+    last = &next;
+  }
+  return UINT64_MAX;
+}
+
 std::uint64_t BufferedData::next_dirty(std::uint64_t block, std::uint64_t end) const {
   auto it = dirty_.upper_bound(block);
   return it == dirty_.end() ? end : std::min(end, it->first);

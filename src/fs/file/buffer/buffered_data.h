@@ -109,6 +109,12 @@ struct WriteSet {
   }
 };
 
+// About how much of a file one write set takes. Placing its segments holds the event loop.
+struct WriteSetLimit {
+  std::uint64_t bytes = UINT64_MAX;
+  std::size_t segments = SIZE_MAX;
+};
+
 class BufferedData {
  public:
   // Bytes of `block` in memory and for how many blocks from there, or null and for how many blocks
@@ -129,6 +135,8 @@ class BufferedData {
   bool is_dirty(std::uint64_t block) const { return find_segment(dirty_, block); }
   // Where the next dirty segment after `block` begins, at most `end`.
   std::uint64_t next_dirty(std::uint64_t block, std::uint64_t end) const;
+  // The next write set takes the dirty segments before this block. UINT64_MAX if it takes all.
+  std::uint64_t next_set_end(WriteSetLimit limit) const;
   std::uint64_t dirty_blocks() const { return dirty_blocks_; }
   std::uint64_t fresh_blocks() const { return fresh_blocks_; }  // see Segment; with write sets
 

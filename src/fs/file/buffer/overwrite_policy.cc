@@ -85,10 +85,12 @@ std::vector<block::DeviceRange> OverwritePolicy::writable_by_owner(const InodeSt
   return ranges;
 }
 
-std::vector<MapChange> OverwritePolicy::sums_to_remove(const InodeState& inode) const {
+std::vector<MapChange> OverwritePolicy::sums_to_remove(const InodeState& inode,
+                                                       std::uint64_t end) const {
   std::vector<MapChange> changes;
   if (!mode_of(inode).allows_in_place(/*unreserved=*/true)) return changes;
-  for (const auto& [first, segment] : inode.data->buffered.dirty())
+  for (const auto& [first, segment] : inode.data->buffered.dirty()) {
+    if (first >= end) break;
     for (std::uint64_t b = first; b < segment.end();) {
       const MapRun run = target(inode, segment, b);
       if (run.kind == MapRun::Kind::kData && !run.extent->sums.empty() &&
@@ -96,6 +98,7 @@ std::vector<MapChange> OverwritePolicy::sums_to_remove(const InodeState& inode) 
         changes.push_back({run.extent->file_block, run.extent->blocks, run.extent->device_block});
       b += run.blocks;
     }
+  }
   return changes;
 }
 

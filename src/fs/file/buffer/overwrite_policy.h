@@ -53,8 +53,9 @@ class OverwritePolicy {
   // The device blocks of [first, end) that this node could write in place if it owned their arenas.
   std::vector<block::DeviceRange> writable_by_owner(const InodeState& inode, std::uint64_t first,
                                                     std::uint64_t end) const;
-  // The changes that remove the sums of the extents that dirty data will overwrite in place.
-  std::vector<MapChange> sums_to_remove(const InodeState& inode) const;
+  // The changes that remove the sums of the extents that the dirty segments before block `end`
+  // will overwrite in place.
+  std::vector<MapChange> sums_to_remove(const InodeState& inode, std::uint64_t end) const;
 
  private:
   MapRun decide(const InodeState& inode, std::uint64_t block, std::uint64_t end,

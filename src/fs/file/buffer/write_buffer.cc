@@ -23,6 +23,12 @@ std::uint32_t fresh_blocks(const InodeState& inode, std::uint64_t first, std::ui
   return static_cast<std::uint32_t>(fresh);
 }
 
+// The first segment that ends after `block`.
+SegmentMap::iterator segment_from(SegmentMap& segments, std::uint64_t block) {
+  const auto next = segments.upper_bound(block);
+  return next != segments.begin() && std::prev(next)->second.end() > block ? std::prev(next) : next;
+}
+
 std::uint32_t holes(const InodeState& inode, std::uint64_t first, std::uint64_t end) {
   std::uint64_t blocks = 0;
   for (std::uint64_t b = first; b < end;) {
@@ -247,9 +253,7 @@ void WriteBuffer::drop_blocks(InodeState& inode, SegmentMap& segments, std::uint
                               std::uint64_t end) {
   BufferedData& data = inode.data->buffered;
   const bool dirty = &segments == &data.dirty_;
-  auto it = segments.upper_bound(first);
-  if (it != segments.begin() && std::prev(it)->second.end() > first) --it;
-  while (it != segments.end() && it->first < end) {
+  for (auto it = segment_from(segments, first); it != segments.end() && it->first < end;) {
     Segment& segment = it->second;
     const auto dropped = static_cast<std::uint32_t>(segment.end() - std::max(first, segment.first));
     segment.blocks -= dropped;
@@ -310,7 +314,7 @@ void WriteBuffer::discard(InodeState& inode) {
 
 // --- Writeback
 
-WriteSet& WriteBuffer::begin_write_set(const InodeRef& inode, std::uint64_t max_bytes,
+WriteSet& WriteBuffer::begin_write_set(const InodeRef& inode, std::uint64_t end,
                                        const std::function<void(WriteSet&)>& place) {
   BufferedData& data = inode->data->buffered;
   PendingTruncate& truncate = inode->data->truncate;
@@ -320,18 +324,11 @@ WriteSet& WriteBuffer::begin_write_set(const InodeRef& inode, std::uint64_t max_
   set.size = inode->size();
   set.truncates = truncate.pending();
   std::uint64_t taken = 0;
-  if (data.dirty_blocks_ * kBlockBytes <= max_bytes) {
+  if (end == UINT64_MAX) {
     set.segments.swap(data.dirty_);
     taken = data.dirty_blocks_;
   }
-  // The segments of one allocation cluster stay together, so that they get one extent.
-  const auto splits_cluster = [&] {
-    const Segment &last = set.segments.rbegin()->second, &next = data.dirty_.begin()->second;
-    return last.end() == next.first && next.first % kSegmentBlocks != 0 &&
-           (last.padding.any() || next.padding.any());
-  };
-  while (!data.dirty_.empty() &&
-         (taken == 0 || taken * kBlockBytes < max_bytes || splits_cluster())) {
+  while (!data.dirty_.empty() && data.dirty_.begin()->first < end) {
     taken += data.dirty_.begin()->second.blocks;
     set.segments.insert(set.segments.end(), data.dirty_.extract(data.dirty_.begin()));
   }
@@ -375,9 +372,7 @@ std::uint64_t WriteBuffer::redirty(InodeState& inode, const Segment& from, std::
   }
   // The newer data was not counted, because these blocks were about to get an extent.
   const auto recount = [&](SegmentMap& newer) {
-    auto it = newer.upper_bound(first);
-    if (it != newer.begin() && std::prev(it)->second.end() > first) --it;
-    for (; it != newer.end() && it->first < end; ++it)
+    for (auto it = segment_from(newer, first); it != newer.end() && it->first < end; ++it)
       set_fresh(inode, it->second, holes(inode, it->first, it->second.end()));
   };
   if (total < end - first) {

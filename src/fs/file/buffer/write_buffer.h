@@ -88,9 +88,9 @@ class WriteBuffer {
   void unlist(InodeState& inode);  // removes the file from dirty_files()
 
   // --- Writeback
-  // Moves about `max_bytes` of the lowest dirty segments into a new write set. `place` assigns
+  // Moves the dirty segments that begin before block `end` into a new write set. `place` assigns
   // their device blocks before the set joins the file's earlier ones.
-  WriteSet& begin_write_set(const InodeRef& inode, std::uint64_t max_bytes,
+  WriteSet& begin_write_set(const InodeRef& inode, std::uint64_t end,
                             const std::function<void(WriteSet&)>& place);
   // Makes blocks [first, end) of a segment of the oldest write set dirty again, unless newer data
   // hides them. Returns how many it made dirty; if `reserved`, the caller reserves as many.

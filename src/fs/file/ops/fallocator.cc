@@ -10,7 +10,7 @@ namespace etcfs::fs {
 namespace {
 
 // Limits of the work between two yields.
-constexpr std::uint64_t kMaxBatchBlocks = 8 * kGiB >> kBlockShift;
+constexpr std::uint64_t kMaxBatchBlocks = 2 * kGiB >> kBlockShift;
 constexpr std::size_t kMaxBatchChanges = 256, kMaxSliceExtents = 16'384;
 
 MapChange unwritten_extent(std::uint64_t file_block, block::DeviceRange range) {

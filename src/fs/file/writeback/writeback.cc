@@ -13,12 +13,13 @@ constexpr Nanos kNoSpaceRetryDelay = 200ms;
 constexpr unsigned kMaxConsecutiveFailures = 5;
 constexpr unsigned kMaxUnlockedRounds = 16;  // of one flush
 constexpr std::size_t kCommitsPerYield = 64;
+constexpr std::uint64_t kMaxRoundBytes = 64 * kMiB, kRoundBytesPerSegment = 16 * kKiB;
 
 bool must_retry(const Result<void>& result) { return !result && result.error() == Reason::kRetry; }
 
 }  // namespace
 
-void Writeback::run_round(std::span<Job> jobs, std::uint64_t max_file_bytes, bool data_only) {
+void Writeback::run_round(std::span<Job> jobs, WriteSetLimit per_file, bool data_only) {
   const struct Running {
     Writeback& self;
     std::uint64_t round;
@@ -30,11 +31,11 @@ void Writeback::run_round(std::span<Job> jobs, std::uint64_t max_file_bytes, boo
   running_rounds_.insert(running.round);
 
   for (Job& job : jobs) await_clusters(job);
-  for (Job& job : jobs) job.result = reserve_missing(job.inode);
-  for (Job& job : jobs) remove_sums(job);
+  for (Job& job : jobs) job.result = reserve_missing(job.inode, per_file);
+  for (Job& job : jobs) remove_sums(job, per_file);
   ensure_backed(jobs);
   const std::uint64_t failed_flushes = d_.io.failed_flushes();
-  const BlockIo::Durability durability = write(jobs, max_file_bytes);
+  const BlockIo::Durability durability = write(jobs, per_file);
   for (Job& job : jobs) job.turn.begin_commit();
   if (durability == BlockIo::Durability::kNeedsFlush && !d_.io.flush(failed_flushes)) {
     for (Job& job : jobs)
@@ -55,19 +56,21 @@ void Writeback::await_clusters(Job& job) const {
     job.turn.exclude_commits().unlock();
 }
 
-bool Writeback::lacks_reservation(const InodeState& inode) const {
-  return std::ranges::any_of(inode.data->buffered.dirty(), [&](const auto& item) {
+bool Writeback::lacks_reservation(const InodeState& inode, std::uint64_t end) const {
+  const SegmentMap& dirty = inode.data->buffered.dirty();
+  return std::any_of(dirty.begin(), dirty.lower_bound(end), [&](const auto& item) {
     return d_.policy.lacks_reservation(inode, item.second);
   });
 }
 
 // A segment that can no longer be written in place gets its arena back, or else a reservation.
-Result<void> Writeback::reserve_missing(const InodeRef& inode) {
+Result<void> Writeback::reserve_missing(const InodeRef& inode, WriteSetLimit limit) {
   const SegmentMap& dirty = inode->data->buffered.dirty();
   rt::Pacer pacer;
   // A reservation may block, and earlier segments may need one by then.
   for (bool again = true; std::exchange(again, false);) {
-    for (auto next = dirty.begin(); next != dirty.end();) {
+    const std::uint64_t end = inode->data->buffered.next_set_end(limit);
+    for (auto next = dirty.begin(); next != dirty.end() && next->first < end;) {
       const std::uint64_t first = next->first, blocks = next->second.blocks;
       if (!d_.policy.lacks_reservation(*inode, next->second)) {
         ++next;
@@ -99,12 +102,15 @@ Result<void> Writeback::reserve_segment(const InodeRef& inode, std::uint64_t fir
 }
 
 // A crash during a write in place would leave data that does not match its sums.
-void Writeback::remove_sums(Job& job) {
-  if (!job.result || d_.policy.sums_to_remove(*job.inode).empty()) return;
+void Writeback::remove_sums(Job& job, WriteSetLimit limit) {
+  const auto changes = [&] {
+    return d_.policy.sums_to_remove(*job.inode, job.data->buffered.next_set_end(limit));
+  };
+  if (!job.result || changes().empty()) return;
   job.result = d_.stream.wait_room();
   const auto no_commit = job.turn.exclude_commits();
   if (!job.result || job.inode->gone()) return;
-  d_.extents.remap(*job.inode, d_.policy.sums_to_remove(*job.inode));
+  d_.extents.remap(*job.inode, changes());
   sums_removed_by_ = d_.stream.last_appended();
 }
 
@@ -132,27 +138,28 @@ void Writeback::ensure_backed(std::span<Job> jobs) {
   }
 }
 
-void Writeback::begin_write_set(Job& job, std::uint64_t max_bytes) {
+void Writeback::begin_write_set(Job& job, WriteSetLimit limit) {
   InodeState& inode = *job.inode;
   if (!job.result || inode.gone() || !needs_flush(inode)) return;
+  const std::uint64_t end = job.data->buffered.next_set_end(limit);
   // The file may have changed while the round has blocked for another job.
-  if (lacks_reservation(inode) || !d_.policy.sums_to_remove(inode).empty()) {
+  if (lacks_reservation(inode, end) || !d_.policy.sums_to_remove(inode, end).empty()) {
     job.result = Reason::kRetry;
     return;
   }
-  job.set = &d_.buffer.begin_write_set(job.inode, max_bytes,
-                                       [&](WriteSet& set) { placer_.place(inode, set); });
+  job.set =
+      &d_.buffer.begin_write_set(job.inode, end, [&](WriteSet& set) { placer_.place(inode, set); });
 }
 
 // Nothing blocks before all blocks are allocated.
-BlockIo::Durability Writeback::write(std::span<Job> jobs, std::uint64_t max_file_bytes) {
+BlockIo::Durability Writeback::write(std::span<Job> jobs, WriteSetLimit per_file) {
   // The guard also keeps the arenas of in-place writes on this node. It must end before the commit,
   // which may wait for space that the guard withholds.
   const auto guard = d_.io.prevent_reuse();
   std::vector<BlockIo::Write> writes;
   std::vector<Ino> overwritten;
   for (Job& job : jobs) {
-    begin_write_set(job, max_file_bytes);
+    begin_write_set(job, per_file);
     if (!job.set) continue;
     bool in_place = false;
     for (auto& [first, segment] : job.set->segments) {
@@ -189,9 +196,24 @@ void Writeback::commit(Job& job, bool data_only) {
 
 // --- Flush
 
+// A flush ends with a round that takes all dirty data. These rounds keep that one small. Their
+// number is fixed at the start, because a writer may add segments faster than they go.
+Result<void> Writeback::write_excess(const InodeRef& inode, bool data_only) {
+  const DataUse data(inode);
+  const std::size_t most = round_limit().segments;
+  const SegmentMap& dirty = data->buffered.dirty();
+  for (std::size_t rounds = dirty.size() / most; rounds > 0 && dirty.size() > most; --rounds) {
+    Job job(inode);
+    run_round({&job, 1}, {.segments = most}, data_only);
+    ETCFS_CHECK(job.result);
+  }
+  return {};
+}
+
 Result<void> Writeback::run_single(const InodeRef& inode, bool data_only) {
+  ETCFS_CHECK(write_excess(inode, data_only));
   Job job(inode);
-  run_round({&job, 1}, UINT64_MAX, data_only);
+  run_round({&job, 1}, {}, data_only);
   return job.result;
 }
 
@@ -228,11 +250,16 @@ Result<void> Writeback::flush_many(std::span<const InodeRef> inodes) {
   std::sort(files.begin(), files.end(),
             [](const InodeRef& a, const InodeRef& b) { return a->ino < b->ino; });
   files.erase(std::unique(files.begin(), files.end()), files.end());
+  for (const InodeRef& inode : files) (void)write_excess(inode, false);  // repeated below
   Result<void> result;
   for (auto next = files.begin(); next != files.end();) {
     std::vector<Job> jobs;
-    while (next != files.end() && jobs.size() < kMaxRoundFiles) jobs.emplace_back(*next++);
-    run_round(jobs, UINT64_MAX, false);
+    std::size_t segments = 0;
+    do {
+      segments += jobs.emplace_back(*next++).data->buffered.dirty().size();
+    } while (next != files.end() && jobs.size() < kMaxRoundFiles &&
+             segments < round_limit().segments);
+    run_round(jobs, {}, false);
     for (Job& job : jobs) {
       if (must_retry(job.result)) job.result = flush(job.inode, false);
       if (result) result = job.result;
@@ -242,6 +269,11 @@ Result<void> Writeback::flush_many(std::span<const InodeRef> inodes) {
 }
 
 // --- State
+
+WriteSetLimit Writeback::round_limit() const {
+  const std::uint64_t bytes = std::min(kMaxRoundBytes, d_.buffer.limit_bytes() / 4);
+  return {bytes, std::max<std::size_t>(4, bytes / kRoundBytesPerSegment)};
+}
 
 void Writeback::wait_for_rounds_before(std::uint64_t round) {
   round_ended_.wait([&] { return running_rounds_.empty() || *running_rounds_.begin() >= round; });

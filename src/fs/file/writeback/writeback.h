@@ -42,27 +42,29 @@ class Writeback {
   explicit Writeback(const Deps& deps) : d_(deps), placer_(deps.policy, deps.ledger) {}
 
   // These functions block.
-  void run_round(std::span<Job> jobs, std::uint64_t max_file_bytes, bool data_only);
+  void run_round(std::span<Job> jobs, WriteSetLimit per_file, bool data_only);
   // Runs one round, which may leave data dirty. The caller may hold the file's lock.
   Result<void> write_once(const InodeRef& inode);
   Result<void> flush(const InodeRef& inode, bool data_only);  // see FileIo
   Result<void> flush_many(std::span<const InodeRef> inodes);
   void wait_for_rounds_before(std::uint64_t round);
 
+  WriteSetLimit round_limit() const;  // a round takes no further file beyond it
   std::uint64_t next_round() const { return next_round_; }
   Result<void> health() const;  // kIo or kNoSpace after several such failures in a row
   bool will_overwrite(block::DeviceRange range) const;  // in place, with buffered data
 
  private:
   Result<void> run_single(const InodeRef& inode, bool data_only);
-  bool lacks_reservation(const InodeState& inode) const;
+  Result<void> write_excess(const InodeRef& inode, bool data_only);
+  bool lacks_reservation(const InodeState& inode, std::uint64_t end) const;
   Result<void> reserve_segment(const InodeRef& inode, std::uint64_t first, std::uint64_t blocks);
-  Result<void> reserve_missing(const InodeRef& inode);
+  Result<void> reserve_missing(const InodeRef& inode, WriteSetLimit limit);
   void await_clusters(Job& job) const;
-  void remove_sums(Job& job);
+  void remove_sums(Job& job, WriteSetLimit limit);
   void ensure_backed(std::span<Job> jobs);
-  void begin_write_set(Job& job, std::uint64_t max_bytes);
-  BlockIo::Durability write(std::span<Job> jobs, std::uint64_t max_file_bytes);
+  void begin_write_set(Job& job, WriteSetLimit limit);
+  BlockIo::Durability write(std::span<Job> jobs, WriteSetLimit per_file);
   void commit(Job& job, bool data_only);
 
   const Deps d_;

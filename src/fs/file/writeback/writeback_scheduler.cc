@@ -8,7 +8,6 @@ namespace etcfs::fs {
 namespace {
 
 constexpr unsigned kBackgroundFibers = 2;  // one writes while the other flushes
-constexpr std::uint64_t kMaxRoundBytes = 64 * kMiB;
 constexpr Nanos kExpediteTime = 20ms;
 constexpr Nanos kBusyPollInterval = 10ms;
 constexpr Nanos kStallTimeout = 50ms;     // then a throttled writer runs a round itself
@@ -65,14 +64,11 @@ void WritebackScheduler::background() {
 
 // --- Choosing files
 
-std::uint64_t WritebackScheduler::round_bytes() const {
-  return std::min(kMaxRoundBytes, d_.buffer.limit_bytes() / 4);
-}
-
 WritebackScheduler::Jobs WritebackScheduler::pick_oldest(
     Age age, const std::function<bool(InodeState&)>& accept) {
   Jobs jobs;
-  std::uint64_t bytes = 0;
+  const WriteSetLimit limit = d_.writeback.round_limit();
+  WriteSetLimit taken{0, 0};
   const Time now = rt::now();
   for (auto it = d_.buffer.dirty_files().begin(); it != d_.buffer.dirty_files().end();) {
     const InodeRef inode = *it++;
@@ -82,8 +78,11 @@ WritebackScheduler::Jobs WritebackScheduler::pick_oldest(
       d_.buffer.unlist(*inode);
     } else if (can_start(*inode->data) && accept(*inode)) {
       jobs.emplace_back(inode);
-      bytes += inode->data->buffered.dirty_blocks() * kBlockBytes;
-      if (bytes >= round_bytes() || jobs.size() >= Writeback::kMaxRoundFiles) break;
+      taken.bytes += inode->data->buffered.dirty_blocks() * kBlockBytes;
+      taken.segments += inode->data->buffered.dirty().size();
+      if (taken.bytes >= limit.bytes || taken.segments >= limit.segments ||
+          jobs.size() >= Writeback::kMaxRoundFiles)
+        break;
     }
   }
   // Inode order puts the files of a directory next to each other on the device.
@@ -117,7 +116,7 @@ void WritebackScheduler::run_and_unpin(Jobs jobs, bool data_only) {
       for (const Writeback::Job& job : jobs) host.unpin(*job.inode);
     }
   } pinned{d_.host, jobs};
-  if (!jobs.empty()) d_.writeback.run_round(jobs, round_bytes(), data_only);
+  if (!jobs.empty()) d_.writeback.run_round(jobs, d_.writeback.round_limit(), data_only);
 }
 
 // --- Writers that wait
@@ -133,7 +132,7 @@ bool WritebackScheduler::is_being_released(InodeState& inode) const {
 void WritebackScheduler::write_released_family(Family family) {
   Jobs jobs =
       pick_oldest(Age::kAny, [family](InodeState& inode) { return inode.ino.family() == family; });
-  if (!jobs.empty()) d_.writeback.run_round(jobs, round_bytes(), false);
+  if (!jobs.empty()) d_.writeback.run_round(jobs, d_.writeback.round_limit(), false);
 }
 
 Result<void> WritebackScheduler::wait_for_room(const InodeRef& inode, std::size_t bytes) {

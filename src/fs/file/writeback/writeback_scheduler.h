@@ -45,7 +45,6 @@ class WritebackScheduler {
 
   bool is_being_released(InodeState& inode) const;
   bool under_pressure() const { return d_.buffer.half_full() || rt::now() < expedite_until_; }
-  std::uint64_t round_bytes() const;
   void background();
   Jobs pick_oldest(Age age, const std::function<bool(InodeState&)>& accept);
   Jobs pin_oldest(Age age);
