@@ -906,10 +906,16 @@ add_directed([
      "MakesRoomFor"),
 ], "scenario_test LastClose")
 add_directed([
-    ("deletion: it keeps the lock", "src/fs/file/file_io.cc", "!gives_way || !gives_way()", "true", "ALongDeletion"),
+    ("deletion: it keeps the lock", "src/fs/file/file_io.cc", "!gives_way || !gives_way()", "true", "ItGivesWay"),
     ("deletion: the rest can be opened", "src/fs/request/attempt.cc", "(*found)->rec().deleting", "false",
-     "ALongDeletion"),
-], "scenario_test ExtentRecords")
+     "ItGivesWay"),
+    ("deletion: flatten does not wait", "src/fs/volumes/volume_flattener.cc",
+     "if (record.nlink != 0) return {};", "return {};", "FlattenWaits"),
+], "scenario_test LongDeletions")
+add_directed([
+    ("compaction: a full etcd ignores a snapshot", "src/cluster/etcd_care.cc",
+     "(!pressed || used < size.part(meta::kFullFill))", "!pressed", "TheRevisionOfASnapshotStaysBelow"),
+], "cluster_test EtcdCare")
 add_directed([
     ("trim: an uncommitted file goes", "src/fs/load/family_trimmer.cc",
      "file.stored_by() <= d_.stream.last_committed()", "true", "TrimmingKeeps"),

@@ -5,7 +5,6 @@
 #include <algorithm>
 
 #include "daemon/node.h"
-#include "fs/filesystem.h"
 #include "meta/schema/features.h"
 #include "sim/fakes/sim_kv.h"
 #include "sim/scenarios/fixture.h"
@@ -102,33 +101,6 @@ TEST(ExtentRecords, SurviveAnUpgradeHandoffsAndCrashes) {
     };
     scenario(options, run);
   }
-}
-
-TEST(ExtentRecords, ALongDeletionGivesWayAndHidesTheRest) {
-  const auto small_steps = [](daemon::NodeConfig& config) { config.txn_ops_most = 24; };
-  scenario({.configure = small_steps}, [](Cluster& c) {
-    Mount &a = c.mount("a"), &b = c.mount("b");
-    const auto stored = [&](const std::string& prefix) {
-      return c.etcd().range({prefix, meta::prefix_end(prefix)}, {})->count;
-    };
-    const File file = a.open("f", O_RDWR | O_CREAT);
-    for (std::uint64_t n = 0; n < 2000; ++n) ASSERT_EQ(a.write(file, n * 100 * kGiB, "x"), 0);
-    ASSERT_EQ(a.fsync(file), 0);
-    a.close(file);
-    const std::int64_t records = stored(c.keys().all("x"));
-    ASSERT_EQ(a.unlink("f"), 0);
-    while (stored(c.keys().all("x")) == records) rt::sleep_for(1ms);
-
-    const auto open = [&]() -> Result<void> {
-      ETCFS_CHECK(b.fs().open({}, file.ino, O_RDONLY));
-      return {};
-    };
-    EXPECT_EQ(b.call("open", open), ESTALE);
-    EXPECT_GT(stored(c.keys().all("x")), records * 3 / 4);
-    c.check_image();
-    rt::sleep_for(20s);
-    EXPECT_EQ(stored(c.keys().all("x")) + stored(c.keys().all("orphan")), 0);
-  });
 }
 
 }  // namespace

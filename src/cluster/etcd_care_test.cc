@@ -108,6 +108,25 @@ TEST(EtcdCare, TheRevisionOfASnapshotStaysUntilItsIntentIsGone) {
   });
 }
 
+// Between 72 and 80 %, a node that has found etcd full compacts all the time.
+TEST(EtcdCare, TheRevisionOfASnapshotStaysBelowTheCeiling) {
+  Bed bed;
+  bed.run([&] {
+    Node a(bed.runtime, bed.server, "a", kSmall);
+    for (int i = 0; i < 84; ++i) a.put((i < 75 ? "live/" : "dead/") + std::to_string(i), 160 * kKiB);
+    rt::sleep_for(30s);
+    a.erase("dead/");
+    rt::sleep_for(30s);
+    ASSERT_TRUE(a.budget.size().full());
+    ASSERT_LT(a.budget.size().used_bytes(), a.budget.size().part(meta::kFullFill));
+    const std::string intent = meta::VolumeKeys(kKeys).intent();
+    a.put(intent, 1);
+    const Revision at = bed.server.range({.key = intent}, {})->kvs.at(0).mod_revision;
+    rt::sleep_for(400s);
+    EXPECT_EQ(bed.server.compacted(), at);
+  });
+}
+
 TEST(EtcdCare, ExternalCompactionKeepsAllHistory) {
   Bed bed;
   bed.run([&] {

@@ -1,0 +1,98 @@
+// A file whose deletion takes many transactions, and what else happens to it meanwhile.
+#include "daemon/node.h"
+#include "fs/filesystem.h"
+#include "sim/fakes/sim_kv.h"
+#include "sim/scenarios/fixture.h"
+#include "sim/scenarios/mount.h"
+
+namespace etcfs::sim {
+namespace {
+
+// Node A has written "v/f", a sparse file with many extent records.
+struct LongDeletion {
+  explicit LongDeletion(Cluster& c) : cluster(c), a(c.mount("a")), b(c.mount("b")) {
+    volume = a.create_volume("v");
+    file = a.open("v/f", O_RDWR | O_CREAT);
+    for (std::uint64_t n = 0; n < 2000; ++n) c.require(a.write(file, n * 100 * kGiB, "x"), "write");
+    c.require(a.fsync(file), "fsync");
+    a.close(file);
+  }
+  std::int64_t stored(std::string_view kind) const {
+    const std::string prefix = cluster.keys().all(kind);
+    return cluster.etcd().range({prefix, meta::prefix_end(prefix)}, {})->count;
+  }
+  // Returns after the first slice.
+  void begin() {
+    rt::sleep_for(5s);
+    records = stored("x");
+    cluster.require(a.unlink("v/f"), "unlink");
+    while (stored("x") == records) rt::sleep_for(1ms);
+  }
+  void expect_end() const {
+    cluster.check_image();
+    rt::sleep_for(60s);
+    EXPECT_EQ(stored("x") + stored("orphan"), 0);
+  }
+
+  static void play(const std::function<void(LongDeletion&)>& script) {
+    const auto small_steps = [](daemon::NodeConfig& config) { config.txn_ops_most = 24; };
+    scenario({.rejoin = true, .operation_limit = 120s, .configure = small_steps}, [&](Cluster& c) {
+      LongDeletion deletion(c);
+      script(deletion);
+    });
+  }
+
+  Cluster& cluster;
+  Mount &a, &b;
+  VolumeId volume;
+  File file;
+  std::int64_t records = 0;
+};
+
+TEST(LongDeletions, ItGivesWayAndHidesTheRest) {
+  LongDeletion::play([](LongDeletion& d) {
+    d.begin();
+    const auto open = [&]() -> Result<void> {
+      ETCFS_CHECK(d.b.fs().open({}, d.file.ino, O_RDONLY));
+      return {};
+    };
+    EXPECT_EQ(d.b.call("open", open), ESTALE);
+    EXPECT_GT(d.stored("x"), d.records * 3 / 4);
+    d.expect_end();
+  });
+}
+
+TEST(LongDeletions, AFenceInTheMiddleLosesNothingElse) {
+  LongDeletion::play([](LongDeletion& d) {
+    d.begin();
+    d.a.kv().set_partitioned(true);
+    EXPECT_EQ(d.a.create("v/new"), 0);
+    rt::sleep_for(5s);
+    d.a.kv().set_partitioned(false);
+    d.a.await_rejoin(1);
+    EXPECT_EQ(d.a.syncfs(), 0);
+    EXPECT_EQ(d.b.list("v"), std::vector<std::string>{"new"});
+    d.expect_end();
+  });
+}
+
+// The file borrows blocks from the snapshot until its last slice.
+TEST(LongDeletions, FlattenWaitsForTheLastSlice) {
+  LongDeletion::play([](LongDeletion& d) {
+    using Operation = meta::ControlOperation;
+    meta::ControlRequest request{
+        .operation = Operation::kCreateSnapshot, .name = "s", .volume = d.volume};
+    request.snapshot = d.a.control(request).snapshots.at(0).id;
+    request.operation = Operation::kRollbackVolume;
+    request.discard = true;
+    d.a.control(request);
+    d.begin();
+    ASSERT_GT(d.stored("x"), d.records * 3 / 4);
+    d.b.control({.operation = Operation::kFlattenVolume, .volume = d.volume});
+    EXPECT_EQ(d.stored("x") + d.stored("clone"), 0);
+    d.expect_end();
+  });
+}
+
+}  // namespace
+}  // namespace etcfs::sim
