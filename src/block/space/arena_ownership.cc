@@ -399,13 +399,12 @@ void ArenaOwnership::release(ArenaNo n) {
 }
 
 // Nobody else changes the summary of a live epoch, so the cached counts are exact.
-void ArenaOwnership::release_inherited(std::size_t most) {
-  for (const ArenaNo n : take_batch(inherited_, most))
-    store_unowned(n, directory_.record(n).summary);
-}
-
 void ArenaOwnership::release_inherited(ArenaNo n) {
   if (inherited_.contains(n)) store_unowned(n, directory_.record(n).summary);
+}
+
+void ArenaOwnership::release_inherited(std::size_t most) {
+  for (; most > 0 && !inherited_.empty(); --most) release_inherited(*inherited_.begin());
 }
 
 void ArenaOwnership::store_unowned(ArenaNo n, const meta::Arena& counts) {

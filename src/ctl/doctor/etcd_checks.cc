@@ -88,8 +88,9 @@ Check check_compaction(const Context& context) {
 
 Check check_quota(const Context& context, const meta::Kv::Status& status) {
   const cluster::EtcdCareOptions options = etcd_care_options(context.common);
-  const std::uint64_t quota =
-      cluster::effective_quota(context.kv, status, options, context.deadline());
+  const std::uint64_t real = cluster::effective_quota(
+      context.kv, status, {.quota_bytes = options.quota_bytes}, context.deadline());
+  const std::uint64_t quota = options.use_reported_quota ? real : options.quota_bytes;
   const bool reported =
       options.use_reported_quota && (status.quota_bytes > 0 || quota != options.quota_bytes);
   const auto used = static_cast<std::uint64_t>(status.db_used_bytes);
@@ -97,8 +98,6 @@ Check check_quota(const Context& context, const meta::Kv::Status& status) {
   const std::string detail =
       fmt::format("{} in use, file {}, quota {} ({})", human_bytes(used), human_bytes(file),
                   human_bytes(quota), reported ? "reported by etcd" : "the option etcd-quota");
-  const std::uint64_t real =
-      cluster::effective_quota(context.kv, status, {.quota_bytes = quota}, context.deadline());
   if (real > quota && file >= quota / 10 * 7)
     return {"etcd-quota", used >= quota / 10 * 8 ? kError : kWarning, detail,
             fmt::format("etcd's own quota is {}. Remove or raise etcd-quota on each node.",

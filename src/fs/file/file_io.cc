@@ -286,7 +286,7 @@ Result<void> FileIo::add_deletion(const InodeRef& inode, Transaction& txn,
     WriteBuffer::drop_journal(*inode);
   };
   discard();
-  while (!s.extents.can_erase_at_once(*inode)) {
+  while (true) {
     const Result<bool> done = s.extents.shrink_for_erase(inode);
     discard();  // other fibers have run meanwhile
     ETCFS_CHECK(done);

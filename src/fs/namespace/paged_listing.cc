@@ -61,10 +61,7 @@ Result<bool> PagedListing::run(Attempt& a, FamilyState& dir) {
     return !previous || add(waiting_, *previous, ListingPosition::kAfterNames);
   if (added_) return false;  // the lock could be released during a wait
   next_ = it == end ? gap : it->first;
-  a.need_task([]() -> Result<void> {
-    rt::yield_to_all();
-    return {};
-  });
+  a.need_yield();
   return Reason::kRetry;
 }
 

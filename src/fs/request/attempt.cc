@@ -265,6 +265,13 @@ void Attempt::reserve_earlier(cluster::LockService::Reservation& kept, Family be
     if (family < below) kept.add(family);
 }
 
+void Attempt::need_yield() {
+  need_task([]() -> Result<void> {
+    rt::yield_to_all();
+    return {};
+  });
+}
+
 Result<void> Attempt::satisfy() {
   RequestContext* const request = RequestContext::current();
   if (request) request->clear_timeouts();

@@ -106,6 +106,7 @@ class Attempt {
 
   // Runs without any lock reserved, because it may wait for other nodes.
   void need_task(std::function<Result<void>()> task) { task_ = std::move(task); }
+  void need_yield();  // between two slices of a long search
 
   // For the requests of programs. EROFS in a read-only volume, and ESTALE in a replaced one.
   Result<void> may_change(const InodeState& inode) const {

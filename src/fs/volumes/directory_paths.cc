@@ -26,10 +26,7 @@ Result<void> DirectoryPaths::find_link(Attempt& a, Ino directory, Search& search
     if (search.changed == inode->rec().ctime) return Reason::kCorrupt;
     search.next.clear();
   }
-  a.need_task([]() -> Result<void> {
-    rt::yield_to_all();
-    return {};
-  });
+  a.need_yield();
   return Reason::kRetry;
 }
 

@@ -16,11 +16,16 @@ constexpr std::uint64_t kFlattenPartBlocks = 8 * kMiB >> kBlockShift;
 constexpr std::size_t kFlattenedAtOnce = 16;
 constexpr Nanos kFlattenPause = 20ms;
 
-Result<bool> is_orphan(const volume::Catalog& catalog, Ino ino) {
-  ETCFS_TRY(const auto stored, catalog.get(catalog.tree_keys().inode(ino)));
-  if (!stored) return false;
-  ETCFS_TRY(const meta::Inode record, meta::decode_inode(stored->value));
-  return record.nlink == 0;
+// A large file borrows blocks until the last slice of its deletion.
+Result<void> await_deletion(const volume::Catalog& catalog, Ino ino,
+                            const std::function<Result<void>()>& report) {
+  for (;; rt::sleep_for(kFlattenPause)) {
+    ETCFS_TRY(const auto stored, catalog.get(catalog.tree_keys().inode(ino)));
+    if (!stored) return {};
+    ETCFS_TRY(const meta::Inode record, meta::decode_inode(stored->value));
+    if (record.nlink != 0) return {};
+    ETCFS_CHECK(report());
+  }
 }
 
 }  // namespace
@@ -87,16 +92,15 @@ Result<void> VolumeFlattener::copy_part(Borrowed& borrowed, Borrowed::File& rest
 }
 
 Result<void> VolumeFlattener::copy_file(Borrowed& borrowed, Borrowed::File rest, Task& task) const {
-  for (bool stale = false; rest.first < rest.end;) {
-    ETCFS_CHECK(task.report("copying blocks", borrowed.copied, borrowed.total));
-    const Result<void> copied = stale ? Result<void>(Reason::kStale) : copy_part(borrowed, rest);
+  const auto report = [&] {
+    return task.report("copying blocks", borrowed.copied, borrowed.total);
+  };
+  while (rest.first < rest.end) {
+    ETCFS_CHECK(report());
+    const Result<void> copied = copy_part(borrowed, rest);
     if (copied) continue;
-    stale = copied.error() == Reason::kStale;
-    if (stale) {  // a large file borrows blocks until the last slice of its deletion
-      ETCFS_TRY(const bool deleting, is_orphan(d_.catalog, rest.ino));
-      if (!deleting) break;
-      rt::sleep_for(kFlattenPause);
-    } else if (copied.error() == Reason::kNoSpace) {
+    if (copied.error() == Reason::kStale) return await_deletion(d_.catalog, rest.ino, report);
+    if (copied.error() == Reason::kNoSpace) {
       ETCFS_CHECK(gather_space(std::min(rest.end - rest.first, borrowed.total)));
     } else if (copied.error() == Reason::kWouldBlock) {  // others write much, or take a snapshot
       rt::sleep_for(kFlattenPause);
