@@ -88,6 +88,18 @@ class EtcdBed(Sandbox):
     def etcdctl(self, *args, **options):
         return run(["etcdctl", "--endpoints", self.endpoints, *args], **options)
 
+    def enable_auth(self, *grants):
+        """Adds root:secret, and the user app with rights on this filesystem and `grants`. Returns its password file."""
+        rights = (f"role grant-permission app --prefix=true {it}" for it in (f"readwrite /etcfs/{self.fs}/", *grants))
+        for command in ("user add root:secret", "role add root", "user grant-role root root", "user add app:word",
+                        "role add app", *rights, "user grant-role app app", "auth enable"):
+            self.etcdctl(*command.split())
+        (self.dir / "password").write_text("word")
+        return self.dir / "password"
+
+    def disable_auth(self):
+        self.etcdctl("--user", "root:secret", "auth", "disable")
+
     def restore_snapshot(self, snapshot, data_dir, *options):
         """Creates the data directory of a cluster whose only member is member 0."""
         peer = f"http://{self.members[0]}:{self.ports[0][1]}"
