@@ -2,6 +2,7 @@
 #include "daemon/node.h"
 #include "fs/filesystem.h"
 #include "sim/fakes/sim_kv.h"
+#include "sim/host/sim_host.h"
 #include "sim/scenarios/fixture.h"
 #include "sim/scenarios/mount.h"
 
@@ -84,11 +85,16 @@ TEST(LongDeletions, FlattenWaitsForTheLastSlice) {
         .operation = Operation::kCreateSnapshot, .name = "s", .volume = d.volume};
     request.snapshot = d.a.control(request).snapshots.at(0).id;
     request.operation = Operation::kRollbackVolume;
-    request.discard = true;
+    request.name = "kept";
     d.a.control(request);
     d.begin();
+    d.a.host().before_write = [commit = d.cluster.keys().all("seq")](const meta::Txn& txn) {
+      rt::sleep_for(changes(txn, commit) ? 20ms : 1s);  // node A is slow to take the lock back
+    };
     ASSERT_GT(d.stored("x"), d.records * 3 / 4);
+    const std::uint64_t read_before = d.cluster.etcd().bytes_read();
     d.b.control({.operation = Operation::kFlattenVolume, .volume = d.volume});
+    EXPECT_LT(d.cluster.etcd().bytes_read() - read_before, 6 * kMiB) << "it scans after each slice";
     EXPECT_EQ(d.stored("x") + d.stored("clone"), 0);
     d.expect_end();
   });

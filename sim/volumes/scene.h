@@ -135,10 +135,10 @@ class Scene : public VolumeBed {
   void settle() {
     await("all jobs to end", [this] { return !has(cluster().keys().all("job")); });
   }
-  // Writes to all free blocks of a small device, a few at a time.
+  // Writes to all free blocks of a small device. A request of 16 blocks would skip short gaps.
   void reuse_free_blocks(Host& host) {
-    for (int round = 0; round < 12; round++) {
-      write(host, volumes().front(), 0, 32);
+    for (int round = 0; round < 32; round++) {
+      write(host, volumes().front(), 0, 12);
       unlink(host, volumes().front(), 0);
     }
   }

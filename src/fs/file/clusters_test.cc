@@ -105,16 +105,19 @@ TEST(Clusters, APunchFreesWholeClustersAndZeroesTheRest) {
   });
 }
 
+// The first round needs two requests, and therefore a flush, during which the second could begin.
 TEST(Clusters, OverlappingWritebacksSplitNone) {
   with_image([](Image& image) {
-    fan_out(image.n.group, 8, 8, [&](std::size_t writer) {
-      for (std::uint64_t cluster = 0; cluster < 100; cluster += 2) {
-        rt::sleep_for(Nanos(image.n.world.random(300'000)));
-        image.write(cluster * kClusterBytes + writer * 2 * kBlockBytes);
-        EXPECT_TRUE(image.n.fsync(image.file, true));
-      }
+    image.write(0);
+    image.layout();
+    image.n.device.set_options({.latency_min = 10ms, .latency_max = 10ms});
+    fan_out(image.n.group, 2, 2, [&](std::size_t writer) {
+      rt::sleep_for(writer * 5ms);
+      for (const std::uint64_t cluster : {0, 2})
+        image.write(cluster * kClusterBytes + (1 + writer) * 2 * kBlockBytes);
+      EXPECT_TRUE(image.n.fsync(image.file, true));
     });
-    EXPECT_EQ(std::ranges::count(image.layout(), '+'), 50);
+    EXPECT_EQ(image.layout(), "0+16 32+16");
   });
 }
 

@@ -167,7 +167,7 @@ TEST(ExtentTree, DeletingAFileAllOverTheDeviceSendsAtMostOneMapChunkPerExtent) {
     ASSERT_TRUE(n.io.truncate(file, 0));
     ASSERT_TRUE(n.fsync(file));
     w.server.set_observer({});
-    EXPECT_LT(bytes, 500 * kExtents);
+    EXPECT_LT(bytes, 380 * kExtents);
   });
 }
 
