@@ -917,6 +917,10 @@ add_directed([
      "(!pressed || used < size.part(meta::kFullFill))", "!pressed", "TheRevisionOfASnapshotStaysBelow"),
 ], "cluster_test EtcdCare")
 add_directed([
+    ("writeback: only the lowest segments", "src/fs/file/writeback/writeback.cc",
+     "if (!job.cut_short) continue;", "continue;", "AWriterOfLowBlocks"),
+], "fs_test WritebackRounds")
+add_directed([
     ("trim: an uncommitted file goes", "src/fs/load/family_trimmer.cc",
      "file.stored_by() <= d_.stream.last_committed()", "true", "TrimmingKeeps"),
     ("trim: an uncommitted removal goes", "src/fs/cache/directory.cc", "if (!committed(it->second)) continue;", "",

@@ -149,6 +149,7 @@ void Writeback::begin_write_set(Job& job, WriteSetLimit limit) {
   }
   job.set =
       &d_.buffer.begin_write_set(job.inode, end, [&](WriteSet& set) { placer_.place(inode, set); });
+  job.cut_short = !job.set->whole && job.set->segments.size() >= limit.segments;
 }
 
 // Nothing blocks before all blocks are allocated.
@@ -194,6 +195,28 @@ void Writeback::commit(Job& job, bool data_only) {
   job.result = d_.committer.commit(job.inode, set, data_only ? d_.data_only_times_age : Nanos(0));
 }
 
+Result<void> Writeback::run_limited(const InodeRef& inode, WriteSetLimit limit, bool data_only) {
+  Job job(inode);
+  run_round({&job, 1}, limit, data_only);
+  return job.result;
+}
+
+// A round takes the lowest segments. Without a whole one, a writer that keeps adding those would
+// leave the higher ones dirty for ever.
+void Writeback::write_some(std::span<Job> jobs, bool data_only) {
+  const WriteSetLimit limit = round_limit();
+  run_round(jobs, limit, data_only);
+  for (Job& job : jobs) {
+    if (!job.cut_short) continue;
+    const auto fits = [&] {
+      return job.data->buffered.dirty_blocks() * kBlockBytes <= limit.bytes;
+    };
+    for (auto rounds = kRoundBytesPerSegment / kBlockBytes; job.result && !fits() && --rounds > 0;)
+      job.result = run_limited(job.inode, limit, data_only);
+    if (job.result && fits()) job.result = run_single(job.inode, data_only);
+  }
+}
+
 // --- Flush
 
 // A flush ends with a round that takes all dirty data. These rounds keep that one small. Their
@@ -202,19 +225,14 @@ Result<void> Writeback::write_excess(const InodeRef& inode, bool data_only) {
   const DataUse data(inode);
   const std::size_t most = round_limit().segments;
   const SegmentMap& dirty = data->buffered.dirty();
-  for (std::size_t rounds = dirty.size() / most; rounds > 0 && dirty.size() > most; --rounds) {
-    Job job(inode);
-    run_round({&job, 1}, {.segments = most}, data_only);
-    ETCFS_CHECK(job.result);
-  }
+  for (std::size_t rounds = dirty.size() / most; rounds > 0 && dirty.size() > most; --rounds)
+    ETCFS_CHECK(run_limited(inode, {.segments = most}, data_only));
   return {};
 }
 
 Result<void> Writeback::run_single(const InodeRef& inode, bool data_only) {
   ETCFS_CHECK(write_excess(inode, data_only));
-  Job job(inode);
-  run_round({&job, 1}, {}, data_only);
-  return job.result;
+  return run_limited(inode, {}, data_only);
 }
 
 Result<void> Writeback::write_once(const InodeRef& inode) {

@@ -23,6 +23,7 @@ class Writeback {
     DataUse data;
     WritebackTurns::Round turn;
     WriteSet* set = nullptr;
+    bool cut_short = false;  // the limit on segments has left data behind
     Result<void> result;
   };
 
@@ -42,8 +43,9 @@ class Writeback {
   explicit Writeback(const Deps& deps) : d_(deps), placer_(deps.policy, deps.ledger) {}
 
   // These functions block.
-  void run_round(std::span<Job> jobs, WriteSetLimit per_file, bool data_only);
-  // Runs one round, which may leave data dirty. The caller may hold the file's lock.
+  // Writes about round_limit().bytes of each file, in as many rounds as its segments need.
+  void write_some(std::span<Job> jobs, bool data_only);
+  // Writes what is dirty once, which may leave data dirty. The caller may hold the file's lock.
   Result<void> write_once(const InodeRef& inode);
   Result<void> flush(const InodeRef& inode, bool data_only);  // see FileIo
   Result<void> flush_many(std::span<const InodeRef> inodes);
@@ -55,6 +57,8 @@ class Writeback {
   bool will_overwrite(block::DeviceRange range) const;  // in place, with buffered data
 
  private:
+  void run_round(std::span<Job> jobs, WriteSetLimit per_file, bool data_only);
+  Result<void> run_limited(const InodeRef& inode, WriteSetLimit limit, bool data_only);
   Result<void> run_single(const InodeRef& inode, bool data_only);
   Result<void> write_excess(const InodeRef& inode, bool data_only);
   bool lacks_reservation(const InodeState& inode, std::uint64_t end) const;

@@ -116,7 +116,7 @@ void WritebackScheduler::run_and_unpin(Jobs jobs, bool data_only) {
       for (const Writeback::Job& job : jobs) host.unpin(*job.inode);
     }
   } pinned{d_.host, jobs};
-  if (!jobs.empty()) d_.writeback.run_round(jobs, d_.writeback.round_limit(), data_only);
+  if (!jobs.empty()) d_.writeback.write_some(jobs, data_only);
 }
 
 // --- Writers that wait
@@ -132,7 +132,7 @@ bool WritebackScheduler::is_being_released(InodeState& inode) const {
 void WritebackScheduler::write_released_family(Family family) {
   Jobs jobs =
       pick_oldest(Age::kAny, [family](InodeState& inode) { return inode.ino.family() == family; });
-  if (!jobs.empty()) d_.writeback.run_round(jobs, d_.writeback.round_limit(), false);
+  if (!jobs.empty()) d_.writeback.write_some(jobs, false);
 }
 
 Result<void> WritebackScheduler::wait_for_room(const InodeRef& inode, std::size_t bytes) {
