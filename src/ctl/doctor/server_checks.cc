@@ -209,13 +209,28 @@ bool check_samba(const ServerSettings& servers, const ServedMount& mount, Checks
   return true;
 }
 
+void check_updatedb(const std::string& settings, const ServedMount& mount, Checks& checks) {
+  if (settings.empty()) return;
+  bool skipped = false;
+  for (const std::string& line : pieces_of(settings, "\n")) {
+    const auto [name, words] = assignment(line);
+    for (const std::string& word : pieces_of(words, " \t"))
+      skipped = skipped || (name == "prunefs" && lower_case(word) == mount.type) ||
+                (name == "prunepaths" && (word == mount.mountpoint || contains_mount(mount, word)));
+  }
+  checks.push_back(verdict("updatedb", skipped, Level::kWarning,
+                           skipped ? "it skips the mount" : "it walks the whole filesystem daily",
+                           "Add fuse.etcfs and fuseblk.etcfs to PRUNEFS in /etc/updatedb.conf."));
+}
+
 }  // namespace
 
 ServerSettings read_server_settings() {
   return {.kernel_exports = contents_of("/var/lib/nfs/etab"),
           .ganesha = with_included_files("/etc/ganesha/ganesha.conf"),
           .samba = samba_settings(),
-          .leases = contents_of("/proc/sys/fs/leases-enable").starts_with('1')};
+          .leases = contents_of("/proc/sys/fs/leases-enable").starts_with('1'),
+          .updatedb = contents_of("/etc/updatedb.conf")};
 }
 
 // The loop device of release 0.2 is empty.
@@ -223,12 +238,14 @@ ServedMount describe_mount(const input::Mount& mount, const Common& common) {
   const std::string sectors = contents_of("/sys/dev/block/" + mount.device + "/size");
   return {.mountpoint = mount.mountpoint,
           .source = mount.source,
+          .type = mount.type,
           .has_uuid = !sectors.empty() && !sectors.starts_with('0'),
           .rejoins = input::parse_switch(common.setting("rejoin")).value_or(true),
           .syncs_names = mount.sync || input::parse_switch(common.setting("dirsync")) == true};
 }
 
 void check_servers(const ServerSettings& servers, const ServedMount& mount, Checks& checks) {
+  check_updatedb(servers.updatedb, mount, checks);
   bool served = false;
   for (const auto check : {check_kernel_nfs, check_ganesha, check_samba})
     served = check(servers, mount, checks) || served;

@@ -1,5 +1,5 @@
 // Checks the settings of the NFS and Samba servers that export a mount (docs/nfs.md,
-// docs/samba.md).
+// docs/samba.md), and of updatedb.
 #pragma once
 
 #include <map>
@@ -17,11 +17,12 @@ struct ServerSettings {
   std::string ganesha;                    // ganesha.conf, followed by the files that it includes
   std::optional<std::string> samba = "";  // the output of testparm; absent if that has failed
   bool leases = false;                    // fs.leases-enable
+  std::string updatedb;                   // /etc/updatedb.conf
 };
 ServerSettings read_server_settings();  // blocks the thread
 
 struct ServedMount {
-  std::string mountpoint, source;
+  std::string mountpoint, source, type;
   bool has_uuid = false, rejoins = true, syncs_names = false;
   std::map<NodeName, std::string> sources;  // of the nodes that report theirs
 };

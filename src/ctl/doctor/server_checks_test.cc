@@ -32,6 +32,17 @@ TEST(ServerChecks, ExportsOfOtherFilesystemsAreIgnored) {
             Levels{});
 }
 
+TEST(ServerChecks, UpdatedbMustSkipTheTypeOrThePath) {
+  const auto level = [](const char* settings) {
+    return levels_of({.updatedb = settings}, {.mountpoint = "/mnt/d", .type = "fuseblk.etcfs"})
+        .at("updatedb");
+  };
+  EXPECT_EQ(level("PRUNEFS=\"NFS fuse.etcfs\"\n# PRUNEPATHS=\"/mnt\"\n"), kWarning);
+  EXPECT_EQ(level("PRUNEPATHS=\"/mn /mnt/d/sub\"\n"), kWarning);
+  EXPECT_EQ(level("PRUNEFS = \"NFS FUSEBLK.etcfs\"\n"), kOk);
+  EXPECT_EQ(level("PRUNEPATHS=\"/tmp /mnt\"\n"), kOk);
+}
+
 TEST(ServerChecks, TheKernelServerNeedsAUuidOrAnFsidAndNoLeases) {
   ServerSettings servers{.kernel_exports = "/mnt/my\\040data/x\t*(rw,sync)\n"};
   EXPECT_EQ(levels_of(servers), (Levels{{"nfs-handles", kOk},
