@@ -12,6 +12,7 @@
 #include "ctl/sync.h"
 #include "ctl/target.h"
 #include "ctl/verb.h"
+#include "input/endpoint.h"
 #include "input/mounts.h"
 #include "input/values.h"
 
@@ -457,11 +458,10 @@ int run(int argc, const char* const* argv, std::ostream& out, std::ostream& err)
   const std::vector<Verb> verbs = declared_verbs();
   for (const Verb& verb : verbs) add_verb(app, p, verb);
   add_targets(app, p);
-  std::vector<std::string> args(argv + std::min(argc, 1), argv + argc);
+  auto args = input::with_explicit_ipv6_ports({argv + std::min(argc, 1), argv + argc});
   if (const auto r = put_command_first(app, args); !r) return usage_error(app, r.message(), err);
   try {
-    // CLI11 takes the arguments in reverse order.
-    app.parse(std::vector<std::string>(args.rbegin(), args.rend()));
+    app.parse(std::vector<std::string>(args.rbegin(), args.rend()));  // in CLI11's order
   } catch (const CLI::Success& e) {  // --help, --version
     app.exit(e, out, err);
     return 0;

@@ -97,7 +97,8 @@ Parsed parse_etcfs(int argc, const char* const* argv) {
       ->type_name("PATH");
   app.allow_extras();
   try {
-    app.parse(argc, argv);
+    const auto words = input::with_explicit_ipv6_ports({argv + std::min(argc, 1), argv + argc});
+    app.parse(std::vector<std::string>(words.rbegin(), words.rend()));  // in CLI11's order
     std::vector<std::string> extras = app.remaining();
     std::erase(extras, "--");
     // mount.fuse runs "etcfs SOURCE DIR -o OPTIONS".

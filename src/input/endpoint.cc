@@ -65,6 +65,14 @@ Result<Endpoint> parse_in_list(std::string_view text, std::string_view list) {
                  " is not a list of etcd endpoints: --etcd takes HOST:PORT[,HOST:PORT...]");
 }
 
+bool ends_with_ipv6_address(std::string_view text) {
+  if (!text.ends_with(']')) return false;
+  text.remove_prefix(text.rfind('[') + 1);
+  in6_addr bytes{};
+  const std::string address(text.substr(0, text.find_first_of("%]")));
+  return ::inet_pton(AF_INET6, address.c_str(), &bytes) == 1;
+}
+
 }  // namespace
 
 std::string Endpoint::authority() const {
@@ -87,6 +95,20 @@ Result<std::vector<std::string>> parse_endpoints(std::string_view list) {
       return invalid("etcd endpoint " + in_quotes(item) + " has no host: write HOST:PORT");
   }
   return items;
+}
+
+std::vector<std::string> with_explicit_ipv6_ports(std::vector<std::string> arguments) {
+  constexpr std::string_view kJoined = "--etcd=";
+  bool in_list = false;
+  for (std::string& word : arguments) {
+    const bool joined = word.starts_with(kJoined);
+    const bool is_value =
+        (in_list || joined) &&
+        parse_endpoints(std::string_view(word).substr(joined ? kJoined.size() : 0));
+    if (is_value && ends_with_ipv6_address(word)) word += ":2379";
+    in_list = word == "--etcd" || (is_value && (joined || !word.starts_with('-')));
+  }
+  return arguments;
 }
 
 Result<Endpoint> parse_listen_address(std::string_view text) {

@@ -25,6 +25,10 @@ Result<Endpoint> parse_endpoint(std::string_view text);
 // Splits a list of endpoints at commas and white space, and checks each.
 Result<std::vector<std::string>> parse_endpoints(std::string_view list);
 
+// CLI11 reads "[a,b]" as a list, and so would remove the brackets of "--etcd [::1]". This writes
+// out the default port of such an argument.
+std::vector<std::string> with_explicit_ipv6_ports(std::vector<std::string> arguments);
+
 // PORT (on loopback), :PORT (on all IPv4 addresses) or HOST:PORT.
 Result<Endpoint> parse_listen_address(std::string_view text);
 

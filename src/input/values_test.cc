@@ -72,5 +72,13 @@ TEST(Values, AreEscapedInMessages) {
   EXPECT_EQ(in_quotes(std::string(5000, 'x')), '\'' + std::string(120, 'x') + "...'");
 }
 
+TEST(Endpoints, AnIpv6AddressOnTheCommandLineGetsItsPort) {
+  EXPECT_EQ(with_explicit_ipv6_ports({"[::1]", "--etcd", "[::1]", "a:1,[::2]", "--fs", "[::3]",
+                                      "--etcd=[::4]", "--etcd", "[a:1,b:2]", "--etcd",
+                                      "[10.0.0.1:2379]"}),
+            (Strings{"[::1]", "--etcd", "[::1]:2379", "a:1,[::2]:2379", "--fs", "[::3]",
+                     "--etcd=[::4]:2379", "--etcd", "[a:1,b:2]", "--etcd", "[10.0.0.1:2379]"}));
+}
+
 }  // namespace
 }  // namespace etcfs::input
