@@ -19,4 +19,4 @@ etcfs_test_group(src/fs forward/activity forward/forward_policy kernel/inode_ret
 etcfs_test_group(src/fuse init kernel_cache kill_watch procfs/kernel_stack reply recovery/request_journal tracking/request_tracker)
 etcfs_test_group(src/ctl backup/restore dump/dump output)
 etcfs_test_group(src/ctl diff/tree_diff doctor/kernel_checks doctor/server_checks mkfs_etcd)
-etcfs_test_group(src/daemon command_agent config environment/oom_score lifecycle/daemon supervisor)
+etcfs_test_group(src/daemon command_agent config environment/memory_limit environment/oom_score lifecycle/daemon supervisor)

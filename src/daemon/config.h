@@ -16,6 +16,7 @@
 #include "base/result.h"
 #include "base/units.h"
 #include "cluster/scrub/options.h"
+#include "daemon/environment/memory_limit.h"
 #include "fuse/holders/lost_locks.h"
 #include "fuse/session.h"
 #include "peer/tls/tls_transport.h"
@@ -61,6 +62,8 @@ struct Config {
   Nanos longest_request = std::chrono::seconds(30);  // of the device, timeouts and retries included
   std::uint64_t dirty_bytes = 256 * kMiB;
   std::size_t cached_inodes = 400'000;
+  std::uint64_t memory_limit = kNoMemoryLimit;  // of the cgroup; no option sets it
+  CacheSizes caches() const { return fit_to_memory({dirty_bytes, cached_inodes}, memory_limit); }
   std::uint64_t mover_rate = 16 * kMiB;  // bytes a second
   std::string metrics;                   // where they are served; empty: nowhere
   std::size_t metrics_volumes = 100;     // that get series of their own

@@ -74,6 +74,19 @@ static int refuse_reload(std::string_view why) {
   return 1;
 }
 
+// A reload goes on with the smallest caches instead of failing, because it has a mount to lose.
+static void fit_to_cgroup(Config& config, Startup& startup, bool reloaded) {
+  const CacheSizes wanted = config.caches();
+  config.memory_limit = cgroup_memory_limit();
+  if (const auto enough = check_memory_limit(config.memory_limit); !enough && !reloaded)
+    startup.fail(enough.message(), config.helper ? kMountFailed : kFailedToStart);
+  if (const CacheSizes fitted = config.caches(); fitted != wanted)
+    ETCFS_LOG_WARN("the caches are made smaller to fit the cgroup's memory limit",
+                   etcfs::log::field("limit_bytes", config.memory_limit),
+                   etcfs::log::field("dirty_bytes", fitted.dirty_bytes),
+                   etcfs::log::field("cached_inodes", fitted.cached_inodes));
+}
+
 static int run_supervisor(Config& config, Startup& startup, const Program& program,
                           const std::optional<Continued>& before) {
   etcfs::log::set_level(config.log_level);
@@ -81,6 +94,7 @@ static int run_supervisor(Config& config, Startup& startup, const Program& progr
   etcfs::economize_address_space();
   if (const auto fitted = fit_to_address_space(config.dirty_bytes); !fitted)
     startup.fail(fitted.message(), kFailedToStart);
+  fit_to_cgroup(config, startup, before.has_value());
 
   // All threads inherit this mask; the runtime reads the signals from a descriptor. SIGUSR2 is the
   // supervisor's, and one that comes while it becomes another program must not end that.

@@ -36,7 +36,7 @@ NodeConfig node_settings(const Config& config) {
   node.fs.sync = config.mount.sync;
   node.fs.stop_lock_holders = config.lost_locks != fuse::LostLocks::kReport;
   node.fs.direct_rdwr = config.direct_rdwr;
-  node.fs.dirty_bytes = config.dirty_bytes;
+  node.fs.dirty_bytes = config.caches().dirty_bytes;
   if (config.scrub)
     node.scrub = cluster::scrub::Options{.interval = config.scrub_interval,
                                          .key_rate = config.scrub_rate,
@@ -44,7 +44,7 @@ NodeConfig node_settings(const Config& config) {
                                          .data_rate = config.scrub_data_rate,
                                          .data_interval = config.scrub_data_interval};
   node.discard = config.discard;
-  node.fs.cached_inodes = config.cached_inodes;
+  node.fs.cached_inodes = config.caches().cached_inodes;
   node.fs.mover.rate = config.mover_rate;
   if (const char* text = std::getenv("ETCFS_TEST_SCHEDULE_HOUR"))
     node.fs.schedule_hour = std::chrono::seconds(std::max(std::strtol(text, nullptr, 10), 1L));
