@@ -11,6 +11,7 @@
 #include <cerrno>
 #include <chrono>
 #include <cstring>
+#include <mutex>
 #include <optional>
 #include <thread>
 
@@ -18,6 +19,7 @@
 #include "base/log.h"
 #include "base/node_handle.h"
 #include "fuse/protocol.h"
+#include "input/mounts.h"
 
 namespace etcfs::fuse {
 namespace {
@@ -48,20 +50,52 @@ std::optional<struct statx> look_at(int fd, int flags) {
   return found;
 }
 
+std::mutex entered_mutex;
+struct statx entered_directory;  // as the kernel has cached it; guarded by entered_mutex
+
+bool is_on(const struct statx& file, const std::string& device) {
+  errno = ENODEV;  // if something else is there now
+  return std::to_string(file.stx_dev_major) + ":" + std::to_string(file.stx_dev_minor) == device;
+}
+
+bool enter(const std::string& path, const std::string& device) {
+  struct statx cached {};
+  constexpr int kAskNobody = AT_STATX_DONT_SYNC | AT_NO_AUTOMOUNT;
+  if (::statx(AT_FDCWD, path.c_str(), kAskNobody, STATX_BASIC_STATS, &cached) != 0 ||
+      !is_on(cached, device) || !S_ISDIR(cached.stx_mode))
+    return false;
+  {
+    const std::lock_guard lock(entered_mutex);
+    entered_directory = cached;
+  }
+  if (::chdir(path.c_str()) != 0) return false;
+  const auto here = look_at(AT_FDCWD, AT_STATX_DONT_SYNC);
+  return here && is_on(*here, device);
+}
+
+// Any mount of the filesystem will do, because a file handle also opens what lies outside a bind.
+bool enter_any(const OwnMount& mount) {
+  thread_local std::string last = mount.path;
+  if (enter(last, mount.device)) return true;
+  for (const input::Mount& other : input::mounts_of_device(mount.device))
+    if (enter(other.mountpoint, mount.device)) {
+      last = other.mountpoint;
+      return true;
+    }
+  return false;
+}
+
 // A descriptor that keeps the mount busy no longer than it is open, as the file is anyway; -1:
 // there is none.
 int open_inode(const OwnMount& mount, Ino ino, int flags = O_PATH) {
   // The kernel takes no O_PATH descriptor for the mount, and to open it would be a request. So this
   // thread goes there.
   thread_local const bool own_directory = ::unshare(CLONE_FS) == 0;
-  if (!own_directory || ::chdir(mount.path.c_str()) != 0) return -1;
-  int fd = -1;
-  errno = ENODEV;  // something else is there now
-  const auto here = look_at(AT_FDCWD, AT_STATX_DONT_SYNC);
-  if (here && std::to_string(here->stx_dev_major) + ":" + std::to_string(here->stx_dev_minor) ==
-                  mount.device) {
-    fd = ::open_by_handle_at(AT_FDCWD, NodeHandle(to_node(ino)).get(), flags | O_CLOEXEC);
-  }
+  if (!own_directory) return -1;
+  const bool entered = enter_any(mount);
+  const int fd =
+      entered ? ::open_by_handle_at(AT_FDCWD, NodeHandle(to_node(ino)).get(), flags | O_CLOEXEC)
+              : -1;
   const int error = errno;
   ETCFS_ASSERT(::chdir("/") == 0);
   if (static std::atomic_flag said;
@@ -102,6 +136,23 @@ bool write_pages_back(const OwnMount& mount, Ino ino) {
 
 void open_and_close(const OwnMount& mount, Ino ino, int access_mode) {
   if (const int fd = open_inode(mount, ino, access_mode | O_NONBLOCK); fd >= 0) ::close(fd);
+}
+
+std::optional<fs::Attr> attributes_of_bound_directory(Ino ino) {
+  const std::lock_guard lock(entered_mutex);
+  const struct statx& cached = entered_directory;
+  if (ino == kRootIno || ino.v != cached.stx_ino) return std::nullopt;
+  const auto time = [](statx_timestamp t) { return WallTime{t.tv_sec, t.tv_nsec}; };
+  fs::Attr attributes{.ino = ino, .mode = cached.stx_mode};
+  attributes.uid = cached.stx_uid;
+  attributes.gid = cached.stx_gid;
+  attributes.nlink = cached.stx_nlink;
+  attributes.size = cached.stx_size;
+  attributes.blocks512 = cached.stx_blocks;
+  attributes.atime = time(cached.stx_atime);
+  attributes.mtime = time(cached.stx_mtime);
+  attributes.ctime = time(cached.stx_ctime);
+  return attributes;
 }
 
 bool is_own_question(std::int32_t tid) {

@@ -7,14 +7,16 @@
 
 #include <cstdint>
 #include <functional>
+#include <optional>
 #include <string>
 
 #include "base/ids.h"
+#include "fs/types.h"
 
 namespace etcfs::fuse {
 
 struct OwnMount {
-  std::string path;
+  std::string path;    // where it was mounted; it may have moved since
   std::string device;  // major:minor
 };
 
@@ -37,5 +39,8 @@ void open_and_close(const OwnMount& mount, Ino ino, int access_mode);
 // This GETATTR is of a thread in ask_for_size(): it must be answered from memory. (A caller of
 // another PID namespace is 0.)
 bool is_own_question(std::int32_t tid);
+// Such a thread enters a bind mount if the first mount is gone. The node may have neither the lock
+// nor the record of that directory, so the reply repeats what the kernel has.
+std::optional<fs::Attr> attributes_of_bound_directory(Ino ino);
 
 }  // namespace etcfs::fuse

@@ -17,7 +17,10 @@ namespace {
 
 void getattr(fuse_req_t r, fuse_ino_t ino, fuse_file_info*) {
   Request req(r);
-  if (is_own_question(req.caller().pid)) return req.attr(req.fs().known_attributes(to_ino(ino)));
+  if (is_own_question(req.caller().pid)) {
+    const auto bound = attributes_of_bound_directory(to_ino(ino));
+    return req.attr(bound ? fs::AttrReply{*bound} : req.fs().known_attributes(to_ino(ino)));
+  }
   const bool through_handle = (req.arg<fuse_getattr_in>().getattr_flags & FUSE_GETATTR_FH) != 0;
   const Result<fs::AttrReply> reply = req.fs().getattr(to_ino(ino));
   if (reply && !through_handle && meta::in_snapshots(req.ino()) &&

@@ -70,12 +70,15 @@ Result<std::vector<Mount>> mount_table() {
   return mounts;
 }
 
+std::vector<Mount> mounts_of_device(const std::string& device) {
+  std::vector<Mount> mounts = mount_table().value_or({});
+  std::erase_if(mounts, [&](const Mount& it) { return !it.is_etcfs() || it.device != device; });
+  return mounts;
+}
+
 std::optional<Mount> mount_of_device(const std::string& device) {
-  const auto mounts = mount_table();
-  if (!mounts) return std::nullopt;
-  for (const Mount& mount : *mounts)
-    if (mount.is_etcfs() && mount.device == device) return mount;
-  return std::nullopt;
+  const std::vector<Mount> mounts = mounts_of_device(device);
+  return mounts.empty() ? std::nullopt : std::optional(mounts.front());
 }
 
 Result<Mount> mount_of_path(const std::string& path) {

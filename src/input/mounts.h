@@ -29,7 +29,8 @@ struct Mount {
 // The mounts of all types in this namespace. Of several on one mount point, the topmost is last.
 Result<std::vector<Mount>> mount_table();
 
-// Reads the mount table and sends no request to the mount.
+// Both read the mount table and send no request to the mount.
+std::vector<Mount> mounts_of_device(const std::string& device);
 std::optional<Mount> mount_of_device(const std::string& device);
 // The mount that holds `path`. A mount point is found even if its daemon is dead.
 Result<Mount> mount_of_path(const std::string& path);
