@@ -485,14 +485,7 @@ Result<bool> UringDevice::try_lock_node(std::string_view node) {
   std::uint64_t offset = 0;
   for (int i = 0; i < 8; ++i)
     offset = offset << 8 | static_cast<unsigned char>(hash[static_cast<std::size_t>(i)]);
-  struct flock lock {};
-  lock.l_type = F_WRLCK;
-  lock.l_whence = SEEK_SET;
-  lock.l_start = static_cast<off_t>((1ull << 62) + (offset >> 3));
-  lock.l_len = 1;
-  if (::fcntl(impl_->file.fd.get(), F_OFD_SETLK, &lock) == 0) return true;
-  if (errno == EAGAIN || errno == EACCES) return false;
-  return reason_of(errno);
+  return try_lock_byte(impl_->file.fd.get(), (1ull << 62) + (offset >> 3));
 }
 
 }  // namespace etcfs::block

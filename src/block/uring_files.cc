@@ -48,6 +48,22 @@ Result<std::uint64_t> load_size(int fd, bool block_device) {
   return static_cast<std::uint64_t>(st.st_size) & ~(kBlockBytes - 1);
 }
 
+bool is_writable(int fd) { return (::fcntl(fd, F_GETFL) & O_ACCMODE) != O_RDONLY; }
+
+// A read-only descriptor gets only shared locks, so it looks for other holders afterwards.
+Result<bool> try_lock_byte(int fd, std::uint64_t offset) {
+  const auto byte = [offset](int type) -> struct flock {
+    return {static_cast<short>(type), SEEK_SET, static_cast<off_t>(offset), 1, 0};
+  };
+  struct flock wanted = byte(is_writable(fd) ? F_WRLCK : F_RDLCK);
+  if (::fcntl(fd, F_OFD_SETLK, &wanted) != 0)
+    return errno == EAGAIN || errno == EACCES ? Result<bool>(false) : reason_of(errno);
+  struct flock other = byte(F_WRLCK), none = byte(F_UNLCK);
+  if (::fcntl(fd, F_OFD_GETLK, &other) != 0) return reason_of(errno);
+  if (other.l_type != F_UNLCK) ::fcntl(fd, F_OFD_SETLK, &none);
+  return other.l_type == F_UNLCK;
+}
+
 namespace {
 
 // What cannot be found out counts as volatile: a flush too many is only slow.

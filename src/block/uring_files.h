@@ -44,5 +44,8 @@ struct DeviceFile {
 Result<DeviceFile> open_device_file(const std::string& path, bool allow_file, bool read_only,
                                     bool exclusive);
 Result<std::uint64_t> load_size(int fd, bool block_device);
+bool is_writable(int fd);
+// Takes an open-file-description lock. False if another descriptor has that byte.
+Result<bool> try_lock_byte(int fd, std::uint64_t offset);
 
 }  // namespace etcfs::block

@@ -10,7 +10,9 @@
 #include "daemon/lifecycle/daemon.h"
 #include "daemon/lifecycle/fuse_frontend.h"
 #include "daemon/lifecycle/host_backend.h"
+#include "daemon/mount.h"
 #include "input/mounts.h"
+#include "os/own_files.h"
 
 namespace etcfs::daemon {
 namespace {
@@ -28,8 +30,10 @@ class ServingProcess final : Process {
         startup_(startup),
         handover_(buffer_bytes_for(config.dirty_bytes)),
         monitor_(runtime, config, [this] { return daemon_.monitored(); }),
-        backend_(config, handover_, supervised.goes_on ? Occasion::kResume : Occasion::kMount),
-        frontend_({runtime, config, supervised, state_, handover_, monitor_}),
+        backend_(config, handover_, supervised.goes_on ? Occasion::kResume : Occasion::kMount,
+                 [this] { return frontend_.read_only(); }),
+        frontend_({runtime, config, supervised, state_, handover_, monitor_,
+                   [this] { return backend_.device_is_read_only(); }}),
         daemon_({config, supervised, state_, handover_, backend_, frontend_, *this}) {}
 
   int run() {
@@ -84,7 +88,10 @@ class ServingProcess final : Process {
 
 Result<void> check_settings(const Config& config, const std::string& mounted_uuid) {
   Handover handover(0);  // stays closed; it only receives the cluster's id
-  HostBackend backend(config, handover, Occasion::kReloadCheck);
+  HostBackend backend(config, handover, Occasion::kReloadCheck, [&config] {
+    const auto mount = input::mount_of_device(mounted_device(config.mountpoint));
+    return mount && mount->read_only;
+  });
   ETCFS_CHECK(backend.open());
   ETCFS_TRY(const meta::Super super, Preflight(config, backend).check_filesystem({}));
   if (!uuid_in_hex(super.uuid).starts_with(mounted_uuid))

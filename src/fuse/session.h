@@ -46,6 +46,7 @@ struct SessionOptions {
   bool asynchronous_release = true;  // false on fuseblk with some kernels
   std::size_t page_bytes = 4096;     // of this host
   bool local_locks = false;          // the kernel keeps advisory locks and sends no lock requests
+  bool refuses_changes = false;      // with EROFS, also if the mount is made writable
   unsigned die_one_in = 0;  // of tests: so many answers are prepared, and one not given any more
 };
 

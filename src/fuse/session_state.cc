@@ -61,8 +61,19 @@ bool Session::Impl::answer_search(const fuse_in_header& header) {
   return true;
 }
 
+// A read-only mount allows locks and syncs. Control requests check the mount themselves.
+static bool needs_writable_mount(const fuse_in_header& header) {
+  for (const std::uint32_t allowed : {FUSE_SETLK, FUSE_SETLKW, FUSE_FSYNC, FUSE_FSYNCDIR, FUSE_IOCTL})
+    if (header.opcode == allowed) return false;
+  return is_change(header);
+}
+
 // Blocks.
 bool Session::Impl::answer_barred(const fuse_in_header& header) {
+  if (options.refuses_changes && needs_writable_mount(header)) {
+    reply_raw(header, EROFS);
+    return true;
+  }
   if (!options.holders || !options.holders->active() || !is_change(header)) return false;
   if (is_mapped_write(header) || !options.holders->bars(static_cast<int>(header.pid))) return false;
   reply_raw(header, EIO);

@@ -127,7 +127,19 @@ class Kinds(testbed.Case):
         self.addCleanup(testbed.run, ["blockdev", "--setrw", device])  # it would stay so for whoever comes next
         refused = testbed.run(mount, check=False)
         self.assertNotEqual(0, refused.returncode)
-        self.assertIn("read-only", refused.stdout)
+        self.assertIn("read-only; mount it with the option ro", refused.stdout)
+        testbed.run([*mount, "-o", "ro"])
+        testbed.run(["flock", "--shared", point / "f", "sync", point / "f"])
+        refused = testbed.run([testbed.bin_dir() / "mount.etcfs", "none", point, "-o", "remount,rw"], check=False)
+        self.assertIn("the device was read-only", refused.stdout)
+        testbed.run(["mount", "-i", "-o", "remount,rw", point])
+        for change in (lambda: (point / "f").write_bytes(b""), (point / "new").touch, (point / "f").unlink):
+            with self.assertRaisesRegex(OSError, "Read-only file system"):
+                change()
+        self.assertEqual(data, (point / "f").read_bytes())
+        (second := self.bed.mountpoint("twin")).mkdir()
+        self.assertIn("another process on this host", testbed.run([*mount[:-1], second, "-o", "ro"], check=False).stdout)
+        testbed.run(["umount", point])
 
 
 if __name__ == "__main__":

@@ -56,8 +56,17 @@ bool FuseFrontend::is_connected() const {
 
 bool FuseFrontend::is_fuseblk() const { return major(parse_device(device_)) != 0; }
 
+// After `mount --move`, the mount still has its id. A bind mount has another.
+std::string FuseFrontend::mountpoint() const {
+  if (mounted_device(d_.config.mountpoint) == device_) return d_.config.mountpoint;
+  for (const input::Mount& mount : input::mounts_of_device(device_))
+    if (mount.id == mount_id_ && mount.root == "/") return mount.mountpoint;
+  return d_.config.mountpoint;
+}
+
 // FUSE does not tell a daemon about a remount.
 bool FuseFrontend::read_only() const {
+  if (d_.device_is_read_only()) return true;
   const auto entry = input::mount_of_device(device_);
   return entry ? entry->read_only : (d_.config.mount.flags & MS_RDONLY) != 0;
 }
@@ -126,6 +135,7 @@ void FuseFrontend::record_settings() const {
   input::MountSettings settings = fixed_settings(d_.config);
   settings["localflocks"] = local_locks_ ? "true" : "false";
   if (barrier_ && is_fuseblk()) settings["sync-barrier"] = "true";
+  if (d_.device_is_read_only()) settings["read-only-device"] = "true";
   settings["cluster-id"] = std::to_string(d_.handover.cluster_id());
   if (!input::record_mount_settings(device_, settings))
     ETCFS_LOG_WARN("cannot record the mount's settings in /run/etcfs");
@@ -144,6 +154,8 @@ Result<void> FuseFrontend::mount(fs::Filesystem& fs, const std::string& uuid) {
   if (!config.handover_dir.empty() && is_connected()) record_.adopt(device_);
   local_locks_ = handover.choose_local_locks(config.local_locks);
   if (local_locks_) ETCFS_LOG_INFO("localflocks: advisory locks do not exclude other nodes");
+  for (const input::Mount& mount : input::mounts_of_device(device_))
+    if (mount_id_ < 0 || mount.mountpoint == config.mountpoint) mount_id_ = mount.id;
   record_settings();
   standby_.reset();
   handover.note_mount(device_);
@@ -163,6 +175,7 @@ Result<void> FuseFrontend::mount(fs::Filesystem& fs, const std::string& uuid) {
                            .asynchronous_release = asynchronous_release_,
                            .page_bytes = static_cast<std::size_t>(::getpagesize()),
                            .local_locks = local_locks_,
+                           .refuses_changes = d_.device_is_read_only(),
                            .die_one_in = die_one_in()});
   if (resumed()) session_->go_on(handover.init_request());
   summary_refresh_.emplace(1s, [this] {
@@ -218,7 +231,7 @@ void FuseFrontend::release_unmount() {
 void FuseFrontend::unmount(bool force) {
   if (device_.empty() || d_.state.unmounted()) return;
   release_unmount();  // this process is the one that waits
-  if (!daemon::unmount(d_.runtime, d_.config.mountpoint, device_, force))
+  if (!daemon::unmount(d_.runtime, mountpoint(), device_, force))
     ETCFS_LOG_WARN("the mount was busy: calls on its open files now fail");
   if (session_) session_->hold_unmount(true);
 }
@@ -238,7 +251,7 @@ void FuseFrontend::stop() {
 void FuseFrontend::abort() {
   if (!is_connected()) return;
   if (!barrier_ && has_barrier(d_.supervised)) serve_barrier(block::mount_signature({}));
-  abort_mount(d_.config.mountpoint, device_);
+  abort_mount(mountpoint(), device_);
 }
 
 }  // namespace etcfs::daemon

@@ -26,8 +26,9 @@ class FuseFrontend final : public Frontend {
     DaemonState& state;
     Handover& handover;
     Monitor& monitor;
+    std::function<bool()> device_is_read_only;
   };
-  explicit FuseFrontend(Deps deps) : d_(deps) {}
+  explicit FuseFrontend(Deps deps) : d_(std::move(deps)) {}
 
   Result<void> prepare() override;
   Result<void> mount(fs::Filesystem& fs, const std::string& uuid) override;
@@ -57,6 +58,7 @@ class FuseFrontend final : public Frontend {
   bool resumed() const { return d_.supervised.goes_on; }
   bool is_connected() const;
   bool is_fuseblk() const;
+  std::string mountpoint() const;
   Result<int> mount_anew(const std::string& signature);
   void serve_barrier(const std::string& signature);
   void record_settings() const;
@@ -65,6 +67,7 @@ class FuseFrontend final : public Frontend {
   fuse::KernelCache kernel_{d_.runtime};
   fuse::LockHolders holders_{d_.runtime, d_.config.lost_locks};
   std::string device_;  // "major:minor" of the mount; empty: there is none yet
+  int mount_id_ = -1;
   RunRecord record_;
   int session_fd_ = -1;
   bool local_locks_ = false;

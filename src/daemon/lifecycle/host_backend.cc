@@ -2,6 +2,7 @@
 
 #include "base/log.h"
 #include "block/identity.h"
+#include "block/uring_files.h"
 #include "daemon/host.h"
 #include "input/advice.h"
 #include "meta/etcd/etcd_kv.h"
@@ -12,20 +13,9 @@ namespace {
 
 constexpr Nanos kDeviceRetry = 100ms, kNameLockRetry = 5ms;
 
-// At boot, an iSCSI or NVMe-oF device can appear after the network is up. Blocks.
-Result<std::unique_ptr<block::UringDevice>> open_when_present(const std::string& path,
-                                                              Nanos timeout) {
-  const Time deadline = rt::now() + timeout;
-  for (bool first = true;; first = false) {
-    auto device = block::UringDevice::open(path, {.allow_file = true});
-    if (device || device.error() != Reason::kNotFound || rt::now() >= deadline) return device;
-    if (first) ETCFS_LOG_WARN("waiting for the device to appear", log::field("device", path));
-    rt::sleep_for(kDeviceRetry);
-  }
-}
-
 std::string_view open_error_text(Reason reason) {
   if (reason == Reason::kInvalid) return "neither a block device nor a regular file, or empty";
+  if (reason == Reason::kReadOnly) return "read-only; mount it with the option ro";
   if (reason == Reason::kNotSupported) return "no direct I/O in 4 KiB blocks";
   return reason_text(reason);
 }
@@ -49,13 +39,37 @@ Err HostBackend::etcd_failure(Reason reason) const {
                       etcd_cause_.empty() ? fallback : etcd_cause_)};
 }
 
+bool HostBackend::device_is_read_only() const {
+  return device_ && !block::is_writable(device_->descriptor());
+}
+
 Result<void> HostBackend::open() {
   ETCFS_CHECK(open_device().context("device " + config_.device));
   return connect();
 }
 
+Result<std::unique_ptr<block::UringDevice>> HostBackend::open_for_mount() const {
+  auto device = block::UringDevice::open(config_.device, {.allow_file = true});
+  if (device || (device.error() != Reason::kReadOnly && device.error() != Reason::kAccess) ||
+      !mount_is_read_only_())
+    return device;
+  return block::UringDevice::open(config_.device, {.allow_file = true, .read_only = true});
+}
+
+// At boot, an iSCSI or NVMe-oF device can appear after the network is up. Blocks.
+Result<std::unique_ptr<block::UringDevice>> HostBackend::open_when_present(Nanos timeout) const {
+  const Time deadline = rt::now() + timeout;
+  for (bool first = true;; first = false) {
+    auto device = open_for_mount();
+    if (device || device.error() != Reason::kNotFound || rt::now() >= deadline) return device;
+    if (first)
+      ETCFS_LOG_WARN("waiting for the device to appear", log::field("device", config_.device));
+    rt::sleep_for(kDeviceRetry);
+  }
+}
+
 Result<void> HostBackend::open_device() {
-  auto device = open_when_present(config_.device, resumed() ? Nanos{0} : config_.start_timeout);
+  auto device = open_when_present(resumed() ? Nanos{0} : config_.start_timeout);
   if (!device) return invalid(open_error_text(device.error()));
   device_ = std::move(*device);
   if (!device_->is_block_device())
@@ -111,8 +125,7 @@ Result<void> HostBackend::regain_device(const meta::Super& super) {
   block::Buffer first = block::Buffer::allocate(kBlockBytes);
   if (device_->poll_size() && device_->read(0, first.span())) return check_not_shut_out(config_);
   // A volume that is attached again is a new block device, and another volume may get its old name.
-  ETCFS_TRY(auto device, block::UringDevice::open(config_.device, {.allow_file = true})
-                             .context("it cannot be opened"));
+  ETCFS_TRY(auto device, open_for_mount().context("it cannot be opened"));
   ETCFS_CHECK(block::verify_device(*device, super));
   if (!device->try_lock_node(config_.node).value_or(false))
     return Err(Reason::kBusy, "it is locked under this node's name");

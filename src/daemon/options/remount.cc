@@ -73,6 +73,9 @@ Result<void> remount(const Config& config, std::vector<std::string>& warnings) {
     warnings.push_back(current.message() + "; only the kernel's mount flags are applied");
   } else {
     ETCFS_CHECK(refuse_changes(config, *current));
+    if (current->contains("read-only-device") && (config.mount.flags & MS_RDONLY) == 0)
+      return invalid(
+          "the device was read-only at the mount; make it writable, and reload the node");
   }
   auto flags = config.mount.kernel_flags() | MS_REMOUNT;
   // mount(8) passes `async` on by leaving out `sync`.
