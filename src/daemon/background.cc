@@ -11,6 +11,7 @@
 #include <cstring>
 
 #include "base/text.h"
+#include "os/own_files.h"
 
 namespace etcfs::daemon {
 namespace {
@@ -65,7 +66,7 @@ bool redirect_to_log(const std::string& path) {
   return done;
 }
 
-Startup Startup::in_background(const std::string& log_file) {
+Startup Startup::in_background(const std::string& log_file, std::set<int> kept) {
   Startup startup;
   int ends[2];
   if (::pipe2(ends, O_CLOEXEC) != 0)
@@ -79,7 +80,8 @@ Startup Startup::in_background(const std::string& log_file) {
   }
   ::close(ends[0]);
   startup.pipe_ = ends[1];
-  ::setsid();
+  kept.insert(startup.pipe_);
+  os::close_other_files(kept);
   if (::chdir("/") != 0) startup.fail("cannot enter /", kStartFailed);
   const int null = ::open("/dev/null", O_RDWR | O_CLOEXEC);
   if (null < 0 || ::dup2(null, STDIN_FILENO) < 0)
@@ -106,7 +108,12 @@ void Startup::ready() {
   ::close(pipe_);
 }
 
+void Startup::leave_process_group() const {
+  if (!background() || ::setsid() < 0) ::setpgid(0, 0);
+}
+
 void Startup::leave_to_child() {
+  if (background()) ::setsid();
   if (!told_ && pipe_ >= 0) ::close(pipe_);
   told_ = true;
 }

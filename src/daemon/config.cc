@@ -2,6 +2,7 @@
 
 #include <CLI/CLI.hpp>
 #include <algorithm>
+#include <charconv>
 #include <filesystem>
 #include <span>
 
@@ -127,6 +128,7 @@ Parsed parse_etcfs(int argc, const char* const* argv) {
   settings.insert(file->settings.begin(), file->settings.end());  // the command line wins
   const Resolution resolved = resolve_settings(settings, source);
   Parsed parsed{resolved.config};
+  parsed.config->config_file = config_file;
   if (!resolved.valid)
     parsed = refuse("etcfs", resolved.valid.message() + "; see etcfs --help",
                     resolved.bad_address ? int{kFailedToStart} : kUsage);
@@ -198,6 +200,18 @@ void Config::make_paths_absolute() {
     const auto absolute = std::filesystem::absolute(*path, ignored);
     if (!ignored) *path = absolute.string();
   }
+}
+
+std::set<int> Config::named_descriptors() const {
+  std::set<int> descriptors;
+  for (const std::string& path :
+       {ca_file, cert_file, key_file, password_file, device, log_file, fence_command(), config_file})
+    for (const std::string_view directory : {"/dev/fd/", "/proc/self/fd/"})
+      if (int fd = 0; path.starts_with(directory)) {
+        std::from_chars(path.data() + directory.size(), path.data() + path.size(), fd);
+        descriptors.insert(fd);
+      }
+  return descriptors;
 }
 
 std::optional<MountSource> parse_mount_source(std::string_view source) {

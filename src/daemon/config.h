@@ -42,6 +42,7 @@ struct Config {
   std::vector<std::string> endpoints;
   std::string ca_file, cert_file, key_file, user, password_file;
   std::string fs_name, device, mountpoint;
+  std::string config_file;  // which a reload reads again
   std::string source;  // as mount and df show it
   NodeName node;
   MountOptions mount;
@@ -90,6 +91,7 @@ struct Config {
 
   std::string fence_command() const;  // PATH of command:PATH; else empty
   void make_paths_absolute();         // of the files and the device, by the present directory
+  std::set<int> named_descriptors() const;  // inherited ones, which paths such as /dev/fd/5 name
 };
 
 // Either a configuration, or what to print and the exit status (0 for --help and --version).

@@ -62,7 +62,7 @@ static Startup prepare(Config& config) {
   }
   if (!config.foreground) {
     if (config.log_file.empty()) config.log_file = "/var/log/etcfs-" + config.node + ".log";
-    return Startup::in_background(config.log_file);
+    return Startup::in_background(config.log_file, config.named_descriptors());
   }
   if (!config.log_file.empty() && !redirect_to_log(config.log_file))
     Startup().fail("cannot write the log file " + config.log_file, failed);

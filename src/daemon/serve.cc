@@ -66,6 +66,7 @@ class ServingProcess final : Process {
 
   void report_ready() override {
     std::thread([] { block::Buffer::prepare(kPreparedBytes); }).detach();  // layout: takes 50 ms
+    startup_.leave_process_group();
     startup_.ready();
   }
   void fail_start(const std::string& why, int status) override { startup_.fail(why, status); }

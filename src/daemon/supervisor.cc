@@ -184,7 +184,7 @@ Child start(const Supervised& supervised, const sigset_t& before, int namespace_
   ::close(namespace_pin);
   set_oom_score(serving_score);
   ::prctl(PR_SET_PDEATHSIG, SIGKILL);
-  ::setpgid(0, 0);  // Ctrl-C is for the supervisor, who passes it on
+  if (supervised.goes_on) ::setpgid(0, 0);  // see Startup::leave_process_group()
   if (::getppid() != self) ::_exit(kSignalStatus + SIGKILL);
   ::sigprocmask(SIG_SETMASK, &before, nullptr);
   const int status = serve(supervised);

@@ -239,8 +239,9 @@ void Daemon::on_stop_signal(int signal) {
     case kStop:
       ETCFS_LOG_INFO("shutting down on a signal", log::field("signal", signal));
       // A new mount has acknowledged nothing yet, and ends with the process.
-      if (d_.state.phase() == Phase::kStarting && !d_.supervised.goes_on)
-        d_.process.fail_start("ended by a signal while starting", kFailedToStart);
+      if (d_.state.phase() != Phase::kStarting || d_.supervised.goes_on) break;
+      d_.frontend.abort();
+      d_.process.fail_start("ended by a signal while starting", kFailedToStart);
       break;
     case kContinueStopping:  // systemd, for one, sends SIGTERM after umount
       ETCFS_LOG_INFO("already shutting down; another signal forces an immediate exit",

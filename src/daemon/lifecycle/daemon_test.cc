@@ -404,6 +404,7 @@ TEST_F(Lifecycle, ASignalEndsAFirstStartAtOnce) {
     a.signal();
     EXPECT_EQ(a.status, kFailedToStart);
     EXPECT_EQ(a.start_failure, "ended by a signal while starting");
+    EXPECT_EQ(a.calls, Lines{"abort"}) << "a dead mount would stay";
   });
 }
 
