@@ -1,5 +1,5 @@
 # The unit tests of src/ that compile together (see unity.cmake).
-etcfs_test_group(src/base log memory_file metrics result)
+etcfs_test_group(src/base log log_queue memory_file metrics result)
 etcfs_test_group(src/rt awake blocking busy_poll poll_fallback rt)
 etcfs_test_group(src/meta commit_batch budget/budget commit_stream paged_range recovering_watch step_log schema/keys schema/records)
 etcfs_test_group(src/block space space_share space/pins)
@@ -11,7 +11,7 @@ etcfs_test_group(src/cluster lock_service lock_soak locks/parts)
 etcfs_test_group(src/cluster lock_modes locks/handoff_policy locks/lock_table membership monitoring/storage_monitor)
 etcfs_test_group(src/fs advisory/lock_list cache/entry_log cache/name_ranges durability/loss_ledger permissions/permissions
                  snapshots/schedule_rules store/family_contents)
-etcfs_test_group(src/fs file/allocate file/components file/file_random file/write_back)
+etcfs_test_group(src/fs file/allocate file/components file/file_random file/write_back file/writeback/writeback)
 etcfs_test_group(src/fs file/file_io file/space_admission file/together)
 etcfs_test_group(src/fs file/checksums file/clusters file/far_out file/extents/extent_tree file/extents/record_layout)
 etcfs_test_group(src/fs kernel/kernel lifetime mount/mount namespace/namespace operations snapshots/snapshot_remover state)

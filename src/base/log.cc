@@ -1,10 +1,9 @@
 #include "base/log.h"
 
-#include <spdlog/sinks/stdout_sinks.h>
-#include <spdlog/spdlog.h>
-
 #include <atomic>
+#include <cstdio>
 
+#include "base/log_queue.h"
 #include "base/text.h"
 
 namespace etcfs::log {
@@ -14,28 +13,6 @@ std::atomic<unsigned long> errors{0};
 std::function<void(Level, const std::string&)>& sink() {
   static std::function<void(Level, const std::string&)> s;
   return s;
-}
-spdlog::logger& logger() {
-  static auto l = [] {
-    auto made = spdlog::stderr_logger_mt("etcfs");
-    made->set_pattern("%Y-%m-%dT%H:%M:%S.%e %L %v");
-    made->set_level(spdlog::level::trace);
-    return made;
-  }();
-  return *l;
-}
-spdlog::level::level_enum spd(Level level) {
-  switch (level) {
-    case Level::kDebug:
-      return spdlog::level::debug;
-    case Level::kInfo:
-      return spdlog::level::info;
-    case Level::kWarn:
-      return spdlog::level::warn;
-    case Level::kError:
-      break;
-  }
-  return spdlog::level::err;
 }
 }  // namespace
 
@@ -51,8 +28,8 @@ void write(Level level, std::string_view message, std::initializer_list<Field> f
   line = escape_controls(line);
   if (sink()) {
     sink()(level, line);
-  } else {
-    logger().log(spd(level), line);
+  } else if (const std::string text = stamped(level, line); !enqueue(text)) {
+    std::fputs(text.c_str(), stderr);
   }
 }
 

@@ -7,6 +7,7 @@
 #include <cstdio>
 #include <thread>
 
+#include "base/log_queue.h"
 #include "daemon/lifecycle/daemon.h"
 #include "daemon/lifecycle/fuse_frontend.h"
 #include "daemon/lifecycle/host_backend.h"
@@ -61,7 +62,10 @@ class ServingProcess final : Process {
  private:
   void on_signal(int signal) {
     if (signal != SIGHUP) return daemon_.on_stop_signal(signal);
-    if (startup_.background() && !config_.log_file.empty()) redirect_to_log(config_.log_file);
+    if (!startup_.background() || config_.log_file.empty()) return;
+    const auto reopen = [path = config_.log_file] { redirect_to_log(path); };
+    log::between_lines(reopen);  // that thread has descriptors of its own
+    std::thread(reopen).detach();  // layout: the log's filesystem may be frozen
   }
 
   void report_ready() override {
@@ -69,8 +73,12 @@ class ServingProcess final : Process {
     startup_.leave_process_group();
     startup_.ready();
   }
-  void fail_start(const std::string& why, int status) override { startup_.fail(why, status); }
+  void fail_start(const std::string& why, int status) override {
+    log::drain_queue();
+    startup_.fail(why, status);
+  }
   void exit(int status) override {
+    log::drain_queue();
     std::fflush(nullptr);
     ::_exit(status);
   }
@@ -107,8 +115,12 @@ Result<void> check_settings(const Config& config, const std::string& mounted_uui
 }  // namespace
 
 int serve(const Config& config, Startup& startup, const Supervised& supervised) {
+  // A thread that a frozen filesystem blocks outlives its process, and must not keep its files.
+  log::start_queue([] { os::keep_only_files({}); });
   rt::Runtime runtime({.keep_cpus_awake = !config.power_saving, .measure_holds = true});
-  return ServingProcess(runtime, config, startup, supervised).run();
+  const int status = ServingProcess(runtime, config, startup, supervised).run();
+  log::drain_queue();
+  return status;
 }
 
 // A reload reads the configuration file again and then kills the serving process. The new program

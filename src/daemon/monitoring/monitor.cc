@@ -6,6 +6,7 @@
 #include <nlohmann/json.hpp>
 
 #include "base/log.h"
+#include "base/log_queue.h"
 #include "base/metrics.h"
 #include "base/text.h"
 #include "daemon/node.h"
@@ -77,6 +78,7 @@ std::string_view Monitor::refresh() {
        {Gauge::kDirtyBytes, Gauge::kUncommittedSteps, Gauge::kCachedInodes, Gauge::kLiveNodes,
         Gauge::kPeerChannelListening, Gauge::kPeersConnected, Gauge::kPeersUnreachable})
     metrics::set(gauge, 0);
+  metrics::set(metrics::Counter::kDroppedLogLines, log::dropped_lines());
   metrics::set(Gauge::kRequests, subject.running_handlers);
   metrics::set(Gauge::kOldestRequest, tracker_.oldest_age().count());
   if (subject.node) subject.node->publish_metrics();
