@@ -121,6 +121,19 @@ TEST(Clusters, OverlappingWritebacksSplitNone) {
   });
 }
 
+TEST(Clusters, ManySyncingWritersSplitNone) {
+  with_image([](Image& image) {
+    fan_out(image.n.group, 8, 8, [&](std::size_t writer) {
+      for (std::uint64_t cluster = 0; cluster < 100; cluster += 2) {
+        rt::sleep_for(Nanos(image.n.world.random(300'000)));
+        image.write(cluster * kClusterBytes + writer * 2 * kBlockBytes);
+        EXPECT_TRUE(image.n.fsync(image.file, true));
+      }
+    });
+    EXPECT_EQ(std::ranges::count(image.layout(), '+'), 50);
+  });
+}
+
 TEST(Clusters, AFullDeviceTakesExactWrites) {
   with_image([](Image& image) {
     const InodeRef filler = image.n.create(Ino{Family{1}, 2});
