@@ -111,6 +111,7 @@ void SimDisk::observe(const std::string& node, std::uint64_t block, std::uint64_
 // What requests need of their device after it is gone.
 struct SimDevice::Shared {
   bool cut_off = false;
+  Path path = Path::kWorking;
   std::function<bool()> write_allowed = [] { return true; };
   std::size_t unfinished = 0;
   std::uint64_t failed_flushes = 0;
@@ -142,6 +143,7 @@ SimDevice::~SimDevice() { ETCFS_ASSERT(in_flight_ == 0); }
 void SimDevice::set_write_filter(std::function<bool()> allowed) {
   shared_->write_allowed = std::move(allowed);
 }
+void SimDevice::set_path(Path path) { shared_->path = path; }
 void SimDevice::cut_off() { shared_->cut_off = true; }
 std::uint64_t SimDevice::failed_flushes() const { return shared_->failed_flushes; }
 std::size_t SimDevice::unfinished() const { return shared_->unfinished; }
@@ -189,6 +191,11 @@ Result<void> SimDevice::run(std::shared_ptr<Request> request) {
     std::uint64_t part = r->blocks;  // of a write that is carried out in two goes, or in part
     if (r->blocks > 1) part = disk->runtime_.random_below(r->blocks + 1);
     wait();
+    while (shared->path == Path::kQueueing && !gone()) rt::sleep_for(20ms);
+    if (shared->path == Path::kFailing) {
+      r->fails = true;
+      part = 0;
+    }
     if (r->abandoned && r->kind == Request::Kind::kWrite) {
       if (disk->runtime_.random_below(kOdds) >= r->options.late_writes) {
         r->fails = true;  // what was not yet under way is not done

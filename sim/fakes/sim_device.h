@@ -119,6 +119,9 @@ class SimDevice final : public block::Device {
   std::size_t requests_in_flight() const override { return in_flight_; }
 
   void set_options(const SimDeviceOptions& options) { options_ = options; }
+  // A host without a path to the disk fails its requests, or queues them until a path returns.
+  enum class Path { kWorking, kFailing, kQueueing };
+  void set_path(Path path);
   // The next n requests of the kind fail with kIo, whatever the odds are.
   void fail_reads(unsigned n) { fail_reads_ = n; }
   void fail_writes(unsigned n) { fail_writes_ = n; }

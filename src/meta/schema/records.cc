@@ -173,6 +173,7 @@ std::string encode(const Beat& v) {
   m.set_host(v.host);
   m.set_ttl_ms(static_cast<std::uint64_t>(v.ttl.count()));
   m.set_features(v.features);
+  m.set_trouble(v.trouble);
   return serialize(m);
 }
 Result<Beat> decode_beat(std::string_view bytes) {
@@ -189,7 +190,8 @@ Result<Beat> decode_beat(std::string_view bytes) {
               m.ended(),
               m.host(),
               std::chrono::milliseconds(std::min<std::uint64_t>(m.ttl_ms(), kMostTtlMs)),
-              m.features()};
+              m.features(),
+              m.trouble()};
 }
 
 std::string encode(const Live& v) {

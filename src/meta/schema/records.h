@@ -73,6 +73,7 @@ struct Beat {
   std::string host;
   std::chrono::milliseconds ttl{0};  // for which the node may go on without another beat
   std::uint64_t features = 0;        // supported by this mount; see features.h
+  std::string trouble;               // why the node is unhealthy; empty: it is healthy
 };
 struct Live {
   Epoch epoch;
