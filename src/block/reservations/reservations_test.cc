@@ -8,6 +8,7 @@
 #include <filesystem>
 #include <fstream>
 
+#include "block/reservations/multipathd.h"
 #include "block/reservations/operations.h"
 #include "block/reservations/topology.h"
 
@@ -172,6 +173,18 @@ TEST(ReservationCommands, ARejectedAbortIsNotSentAgain) {
   EXPECT_TRUE(done->removed);
   EXPECT_FALSE(done->aborts);
   EXPECT_EQ(target.aborts_sent, 0);
+}
+
+TEST(Multipathd, QueueingEndsAfterTheConfiguredChecks) {
+  std::string config = "defaults {\n\tmax_polling_interval 20\n\tpolling_interval 5\n}\n";
+  const auto ask = [&](const std::string& command) {
+    return command == "show config" ? config : "aa on\na 12 chk\nb 7 sec\nc -\n";
+  };
+  EXPECT_EQ(queueing_seconds("a", ask), 61);
+  for (const char* map : {"aa", "b", "c", "absent"})
+    EXPECT_EQ(queueing_seconds(map, ask), -1) << map;
+  config = "timeout\n";
+  EXPECT_EQ(queueing_seconds("a", ask), -1);
 }
 
 class DeviceTopology : public testing::Test {

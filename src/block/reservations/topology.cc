@@ -12,6 +12,7 @@
 #include <fstream>
 #include <memory>
 
+#include "block/reservations/multipathd.h"
 #include "block/uring_files.h"
 
 namespace etcfs::block {
@@ -165,8 +166,11 @@ std::vector<std::string> io_timeout_warnings(const Topology& topology, Nanos lim
     for (const Path& file : reconnect_settings(path))
       check(path.name, number_of(file, 0), file.filename());
   }
-  for (const std::string& map : topology.multipath_maps)
-    if (queues_without_path(map)) check(map, -1, "queue_if_no_path");
+  for (const std::string& map : topology.multipath_maps) {
+    if (!queues_without_path(map)) continue;
+    const std::int64_t seconds = queueing_seconds(map, ask_multipathd);
+    check(map, seconds, seconds < 0 ? "queue_if_no_path" : "no_path_retry and polling_interval");
+  }
   return warnings;
 }
 
