@@ -12,6 +12,11 @@
  * passes: IN_PLACE_GRACE                in place; the survivor waits out the longest device request
  * passes: IN_PLACE_AGENT                in place; the survivor waits until an agent has cut the node off
  * passes: REDIRECT                      never in place; the survivor waits for nothing
+ * passes: IN_PLACE_AGENT QUEUEING       the host holds a request for any time before the target gets it
+ * passes: REPLACED_KEY QUEUEING         no abort; the grace period starts when the key is seen to be gone
+ * fails:  REPLACED_KEY QUEUEING FROM_FENCE  it starts when the epoch is raised
+ * fails:  IN_PLACE_GRACE QUEUEING       the grace period alone does not cover a queue
+ * fails:  IN_PLACE_GRACE TRUST_BOOT_ID  a clone raises the epoch before its original's deadline
  * fails:  IN_PLACE_GRACE WITHOUT_GRACE  the survivor does not wait
  * fails:  IN_PLACE_GRACE SHORT_GRACE    grace not longer than the longest request
  * fails:  IN_PLACE_GRACE PAUSED         assumption removed: the node is stopped between looking at its
@@ -52,6 +57,11 @@ inline submit(block, value) {
     :: past_deadline -> goto stopped
     :: else
     fi;
+#endif
+#ifdef QUEUEING
+    skip
+  };
+  atomic {
 #endif
     if
     :: cut -> goto stopped                    /* the device refuses */
@@ -115,7 +125,18 @@ end:
 
 active proctype Survivor() {
   byte seen;
+#ifdef TRUST_BOOT_ID
+  raised = true;
+#else
   atomic { past_deadline -> raised = true };
+#endif
+#ifdef REPLACED_KEY
+  cut = true;
+#ifndef FROM_FENCE
+  since_fence = 0;
+#endif
+  since_fence == GRACE;
+#endif
 #if defined(IN_PLACE_GRACE) && !defined(WITHOUT_GRACE)
   since_fence == GRACE;
 #endif

@@ -727,6 +727,22 @@ TENANT_MUTATIONS = [
      "families->spare >= meta::kFamilyBlock", "false", "RestartsLeave"),
 ]
 add_directed(TENANT_MUTATIONS, "scenario_test Tenant")
+
+JOIN = "src/cluster/membership_join.cc"
+LATE_HOST_MUTATIONS = [
+    ("reboot: a new boot id is proof", JOIN, "if (beat.ended) return", "if (beat.ended || has_rebooted(beat)) return",
+     "ACloneWatches"),
+    ("reboot: no grace period", "src/cluster/fencing/earlier_epochs.cc", "reboot.last, grace_)", "reboot.last, {})",
+     "ARebootIsProof"),
+    ("reboot: proves all earlier epochs", JOIN, "{node, beat.proven_from,", "{node, Epoch{1},", "ARebootProvesNothing"),
+    ("pr: the grace period replaces the fence", "src/cluster/membership_ended.cc", "may_queue ?",
+     "may_queue && false ?", "AQueuedWrite"),
+    ("pr: earlier epochs are not verified", "src/cluster/reservation_agent.cc",
+     "if (doubt({node, epoch}, *state, *nodes).empty())", "", "AnUnknownKey"),
+    ("pr: a name's former host is forgotten", JOIN, "options.fence_agent == kReservationAgent", "false",
+     "TheFormerHost"),
+]
+add_directed(LATE_HOST_MUTATIONS, "scenario_test LateHost")
 add_directed([
     ("rename: the kernel has moved the same directory", "src/fs/kernel/name_requests.cc",
      "k_.references.note_misplaced(ino);", "(void)ino;", "ADirectoryThatWasReplaced"),

@@ -60,6 +60,9 @@ class Space {
   void set_nodes(std::function<bool(const NodeName&, Epoch)> is_current);
   // Lists the live nodes for commit_pending_frees(). Null: there are no others.
   void set_members(std::function<std::map<NodeName, Epoch>()> members);
+  // Whether the arenas of an ended epoch will soon be free, so that ENOSPC would be premature.
+  void set_returning(std::function<bool()> returning) { returning_ = std::move(returning); }
+  bool arenas_returning() const { return returning_ && returning_(); }
   // A read-only mount does not look for blocks that other nodes have freed.
   void set_read_only(std::function<bool()> read_only);
   // Who writes here. hurry: others are short of space, so reservations should become allocations,
@@ -252,6 +255,7 @@ class Space {
   struct Impl;
   friend class GuardedDevice;
   std::unique_ptr<Impl> impl_;
+  std::function<bool()> returning_;
   std::uint64_t features_ = 0;
 };
 

@@ -3,13 +3,18 @@
 // cluster/reservation_agent (persistent reservations); simulated: sim/fakes/sim_fence_agent.
 #pragma once
 
+#include <map>
+#include <set>
 #include <string>
+#include <string_view>
 
 #include "base/ids.h"
 #include "base/result.h"
 #include "base/units.h"
 
 namespace etcfs::cluster {
+
+inline constexpr std::string_view kReservationAgent = "pr";
 
 // The process whose access is to end, as its last beat described it.
 struct FenceTarget {
@@ -42,6 +47,9 @@ class FenceAgent {
   virtual void resume(const FenceTarget& /*self*/) {}
   virtual std::string problem() const { return {}; }  // why the last enter() failed, if known
   virtual Registration* registration() { return nullptr; }
+  // The nodes for which the device verifiably refuses new writes of all epochs up to the given
+  // one. Changes nothing. Blocks.
+  virtual std::set<NodeName> shut_out(const std::map<NodeName, Epoch>& /*last*/) { return {}; }
   // It has left, its writes have ended. Blocks.
   virtual void leave() {}
 };

@@ -18,6 +18,7 @@
 
 #include "base/log.h"
 #include "cluster/fence_records.h"
+#include "cluster/fencing/earlier_epochs.h"
 #include "rt/rt.h"
 
 namespace etcfs::cluster {
@@ -50,6 +51,7 @@ struct FenceService::Impl {
 
   void run();   // fiber
   bool look();  // blocks; true: look again soon
+  void update_earlier(const meta::TxnReply& read);
   void consider(const NodeName& node, const Intent& intent);
   void put_intent(const NodeName& node, const Dead& dead);  // blocks
   void work(const NodeName& node, Intent intent);           // fiber
@@ -71,6 +73,8 @@ struct FenceService::Impl {
   Membership& membership;
   FenceAgent* const agent;
   const FenceOptions options;
+  EarlierEpochs earlier{kv, keys, membership, agent, options.grace};
+  bool earlier_working = false;
   bool poked = true, stopping = false, fenced = false;
   std::map<NodeName, Seen> seen;         // intents, and since when they stand so
   std::set<NodeName> working;            // a fiber of ours deals with it
@@ -93,10 +97,11 @@ bool FenceService::Impl::look() {
   const std::string epochs = keys.all("epoch"), beats = keys.all("beat"),
                     fences = keys.all("fence");
   meta::Txn read;
-  for (const std::string& prefix : {epochs, beats, fences})
+  for (const std::string& prefix : {epochs, beats, fences, keys.all("host")})
     read.success.emplace_back(meta::RangeOp{prefix, meta::prefix_end(prefix)});
   const meta::TxnOutcome outcome = kv.txn(read, rt::now() + kTxnDeadline);
-  if (!outcome.done() || outcome.reply.ops.size() != 3) return true;
+  if (!outcome.done() || outcome.reply.ops.size() != 4) return true;
+  update_earlier(outcome.reply);
   const auto found = [&](std::size_t i, const char* kind, auto&& fn) {
     if (const auto* reply = std::get_if<meta::RangeReply>(&outcome.reply.ops[i].v))
       for (const meta::KeyValue& item : reply->kvs)
@@ -130,9 +135,33 @@ bool FenceService::Impl::look() {
       working.erase(node);
     });
   });
-  if (!agent) return false;
+  const bool reboots = !earlier.returning().empty();  // another node may finish them first
+  if (!agent) return reboots;
   for (const auto& [node, intent] : intents) consider(node, intent);
-  return !intents.empty() || !working.empty();
+  return reboots || !intents.empty() || !working.empty();
+}
+
+void FenceService::Impl::update_earlier(const meta::TxnReply& read) {
+  const auto* epochs = std::get_if<meta::RangeReply>(&read.ops[0].v);
+  const auto* beats = std::get_if<meta::RangeReply>(&read.ops[1].v);
+  const auto* hosts = std::get_if<meta::RangeReply>(&read.ops[3].v);
+  if (!epochs || !beats || !hosts) return;
+  EarlierEpochs::Records records;
+  for (const meta::KeyValue& item : epochs->kvs)
+    if (const auto node = keys.parse_node("epoch", item.key))
+      records.current[*node] = meta::decode_epoch(item.value).value_or({});
+  for (const meta::KeyValue& item : beats->kvs)
+    if (const auto node = keys.parse_node("beat", item.key))
+      records.heartbeats[*node] = meta::decode_beat(item.value).value_or({}).epoch;
+  const HostRecords host_records(kv, keys);
+  for (const meta::KeyValue& item : hosts->kvs)
+    if (auto reboot = host_records.parse_reboot(item)) records.reboots.push_back(*reboot);
+  earlier.update(std::move(records));
+  if (!earlier.has_work() || std::exchange(earlier_working, true)) return;
+  group->spawn([this] {
+    for (; earlier.has_work() && !over(); rt::sleep_for(kLook / 2)) earlier.work();
+    earlier_working = false;
+  });
 }
 
 Nanos FenceService::Impl::pause_after(const meta::Fence& fence) const {
@@ -287,6 +316,10 @@ void FenceService::start() {
   });
   s.group.emplace(rt::Runtime::current(), "fencing");
   s.group->spawn([&s] { s.run(); });
+}
+
+std::set<NodeName> FenceService::returning() const {
+  return impl_->over() ? std::set<NodeName>() : impl_->earlier.returning();
 }
 
 void FenceService::stop() {

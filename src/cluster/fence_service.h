@@ -4,6 +4,7 @@
 #pragma once
 
 #include <memory>
+#include <set>
 
 #include "cluster/fence_agent.h"
 #include "cluster/membership.h"
@@ -18,6 +19,7 @@ struct FenceOptions {
   Nanos first_pause =
       std::chrono::seconds(1);  // after a try that failed, then twice as long each time …
   Nanos last_pause = std::chrono::seconds(60);  // … up to this
+  Nanos grace{};                                // the grace period for late writes
 };
 
 class FenceService {
@@ -29,6 +31,9 @@ class FenceService {
   void start();
   void stop();  // an agent at work is abandoned: the others see that this node has left; not from a
                 // fiber of its own
+
+  // The rebooted nodes whose earlier arenas only wait for the grace period.
+  std::set<NodeName> returning() const;
 
   struct Impl;
 

@@ -85,9 +85,11 @@ class Membership {
   // False only when the epoch is certainly no longer the node's current one.
   bool is_current(const NodeName& node, Epoch epoch) const;
   // From when on nothing that this epoch has sent can reach the device any more: Time{} where that
-  // is proven, else `grace` after this node learnt that the epoch was over. Time::max(): it is not
-  // over.
+  // is proven, else `grace` after this node learnt that the epoch was over; with reservations,
+  // after note_shut_out(). Time::max(): not known yet.
   Time writes_over_at(const NodeName& node, Epoch epoch, Nanos grace) const;
+  void note_shut_out(const NodeName& node, Epoch last);  // the device refuses epochs up to `last`
+  void note_writes_ended(const NodeName& node, Epoch first, Epoch last);
   // Latest known epoch of every node whose beat stands.
   std::map<NodeName, Epoch> members() const;
   // fn(node) runs on the runtime thread, must not block, whenever an epoch/ key was seen to rise.

@@ -20,6 +20,7 @@ struct Membership::Impl {
   struct Past {
     std::vector<std::pair<Epoch, Time>>
         raised;  // to which epoch, and when we learnt of it; ascending
+    std::vector<std::pair<Epoch, Time>> shut_out;  // likewise, below which the device refuses them
     std::vector<std::pair<Epoch, Epoch>> ended;  // [first, second): their device writes have ended
   };
   // What stands in etcd under our own name before we join.
@@ -30,6 +31,7 @@ struct Membership::Impl {
     bool fence_intent = false;
     bool others = false;  // another node has a beat
     Time asked{}, answered{};
+    bool rebooted = false;  // the beat is from another boot of this machine, or of a clone
   };
 
   Impl(meta::Kv& kv_in, const meta::Keys& keys_in, NodeName node_in, HostIdentity host_in,
@@ -48,6 +50,7 @@ struct Membership::Impl {
   bool provably_gone(const meta::Beat& beat) const;
   bool requests_expired(const Standing& standing, Nanos silence) const;
   bool has_rebooted(const meta::Beat& beat) const;
+  void record_previous_host(const Standing& standing, meta::Txn& txn) const;
   enum class Taken { kYes, kNo, kUnsure };
   Taken take(const Standing& standing, Joined& joined, Reason& why);
 
@@ -69,6 +72,7 @@ struct Membership::Impl {
   // membership_ended.cc
   void note_raised(const NodeName& name, Epoch now);
   void note_ended(const NodeName& name, const meta::Beat& beat);
+  void note_ended(const NodeName& name, Epoch from, Epoch to);
 
   // membership_peers.cc
   void observe_loop();  // fibers

@@ -11,9 +11,13 @@
 //   of the present epoch        alive or just dead: proof by the host, or silence for a TTL during
 //   which
 //                               etcd took writes all the time; if it moves, it lives: kBusy
+//
+// Another boot id is no proof, because this host may be a clone of one that still runs. The join
+// only records the reboot, for EarlierEpochs.
 #include <algorithm>
 
 #include "base/log.h"
+#include "cluster/fencing/host_records.h"
 #include "cluster/membership_impl.h"
 #include "peer/timing.h"
 
@@ -22,14 +26,10 @@ namespace etcfs::cluster {
 using log::field;
 using meta::Compare;
 
-namespace {
-constexpr Nanos kTwoBeats = 1200ms;  // nobody beats less often than every 500 ms
-}
-
 Result<Membership::Joined> Membership::Impl::join(Time limit, Epoch after) {
   Epoch seen_epoch;
   Revision seen_beat, previous_end;
-  const Time begin = rt::now();
+  const Time begin = rt::now(), given_limit = limit;
   Time silent_since{}, last_asked{};
   Reason why = Reason::kTimeout;
   bool waiting_logged = false;
@@ -41,6 +41,8 @@ Result<Membership::Joined> Membership::Impl::join(Time limit, Epoch after) {
       rt::sleep_for(100ms);
       continue;
     }
+    // A mount that has outlived the other boot knows that it was a clone's.
+    got->rebooted = after.v == 0 && got->beat && has_rebooted(*got->beat);
     const Standing& s = *got;
     if (s.epoch < after) {
       ETCFS_LOG_ERROR("etcd has lost committed data; see docs/runbooks/backup-and-restore.md",
@@ -52,11 +54,8 @@ Result<Membership::Joined> Membership::Impl::join(Time limit, Epoch after) {
     const bool moved = s.beat_revision != seen_beat;
     if (s.epoch != seen_epoch || moved || s.answered - last_asked > options.ttl / 2)
       silent_since = s.answered;  // also where we could not look for long: nobody else could beat
-    // One that is proven gone may have sent a beat that arrives now. But where only a boot proves
-    // it, the other one may be a living copy of this machine, with the same name and the same
-    // number.
-    const bool gone = s.beat && provably_gone(*s.beat) &&
-                      !(held && has_rebooted(*s.beat) && s.asked - silent_since < kTwoBeats);
+    // One that is proven gone may have sent a beat that arrives now.
+    const bool gone = s.beat && provably_gone(*s.beat);
     if (held && !gone && s.epoch == seen_epoch && moved) return Reason::kBusy;
     seen_epoch = s.epoch;
     seen_beat = s.beat_revision;
@@ -64,7 +63,8 @@ Result<Membership::Joined> Membership::Impl::join(Time limit, Epoch after) {
     // Where there are fence agents the others go first: who joins over a dead namesake elsewhere
     // ends the chance to have that one cut off.
     const Nanos ttl = std::max<Nanos>(options.ttl, s.beat ? s.beat->ttl : 0ms);
-    const Nanos silence = options.fence_agent.empty() ? ttl : 2 * ttl;
+    const Nanos silence = options.fence_agent.empty() || s.rebooted ? ttl : 2 * ttl;
+    if (held && s.rebooted) limit = given_limit + ttl;  // or a long TTL would fail every start
     // This mount has waited for the lease of `after`, but not for that of a start that failed.
     const bool settled = gone && (s.beat->epoch == after || requests_expired(s, s.asked - begin));
     const bool free = !held || settled || s.asked - silent_since >= silence;
@@ -135,8 +135,7 @@ Result<Membership::Impl::Standing> Membership::Impl::look(Time limit) {
 bool Membership::Impl::provably_gone(const meta::Beat& beat) const {
   if (beat.ended) return true;  // its access was cut
   if (host.machine_id.empty() || beat.machine_id != host.machine_id) return false;
-  if (host.boot_id.empty() || beat.boot_id.empty()) return false;
-  if (has_rebooted(beat)) return true;
+  if (host.boot_id.empty() || beat.boot_id != host.boot_id) return false;
   return host.device_lock_taken && beat.device_dev == host.device_dev &&
          beat.device_ino == host.device_ino;
 }
@@ -148,7 +147,20 @@ bool Membership::Impl::requests_expired(const Standing& standing, Nanos silence)
 }
 
 bool Membership::Impl::has_rebooted(const meta::Beat& beat) const {
-  return beat.boot_id != host.boot_id;
+  return !host.machine_id.empty() && beat.machine_id == host.machine_id && !host.boot_id.empty() &&
+         !beat.boot_id.empty() && beat.boot_id != host.boot_id;
+}
+
+// The join replaces the heartbeat, which is the only record of where the previous epoch ran.
+void Membership::Impl::record_previous_host(const Standing& s, meta::Txn& txn) const {
+  const HostRecords records(kv, keys);
+  const meta::Beat& beat = *s.beat;
+  if (s.rebooted) {
+    txn.success.emplace_back(records.put_reboot({node, beat.proven_from, beat.epoch}));
+  } else if (options.fence_agent == kReservationAgent) {  // this mount will remove that host's key
+    txn.success.emplace_back(
+        records.put_preempted({node, beat.epoch, beat.host, beat.machine_id, beat.boot_id}));
+  }
 }
 
 // An unknown outcome needs no record: if it was or is applied after all, the next look sees an
@@ -175,6 +187,7 @@ Membership::Impl::Taken Membership::Impl::take(const Standing& s, Joined& joined
   txn.success.emplace_back(meta::PutOp{keys.epoch(node), meta::encode_epoch(mine), 0});
   txn.success.emplace_back(meta::PutOp{keys.beat(node), meta::encode(own_beat()), 0});
   txn.success.emplace_back(meta::RangeOp{keys.seq(node), {}});
+  if (s.beat && !gone) record_previous_host(s, txn);
   const Time begin = rt::now();
   meta::TxnOutcome outcome = kv.txn(txn, begin + options.ttl / 2);
   if (!outcome.done()) {

@@ -153,11 +153,11 @@ TEST(Membership, PredecessorElsewhereIsWaitedForATtl) {
 TEST(Membership, ProvenPredecessorIsTakenOverAtOnce) {
   run_sim(4, [](rt::Runtime& runtime) {
     sim::SimKvServer server(runtime);
-    const auto join = [&](HostIdentity identity, Nanos within = 100ms) {
+    const auto join = [&](HostIdentity identity) {
       Process p(server, "a", std::move(identity));
       const Time begin = rt::now();
       const auto joined = p.membership.join(rt::now() + 30s);
-      EXPECT_LT(rt::now() - begin, within);
+      EXPECT_LT(rt::now() - begin, 100ms);
       EXPECT_TRUE(joined);
       return joined ? *joined : Membership::Joined{};
     };
@@ -165,11 +165,9 @@ TEST(Membership, ProvenPredecessorIsTakenOverAtOnce) {
     HostIdentity locked = host("x");
     locked.device_lock_taken = true;
     EXPECT_EQ(join(locked).proven_dead, std::vector<Epoch>{Epoch{1}});
-    HostIdentity rebooted = host("x");
-    rebooted.boot_id = "boot-2";
     // Epoch 2 left nothing undone that we know of, but it may have died before it took over what
     // epoch 1 had: the proof is handed on.
-    EXPECT_EQ(join(rebooted, 1500ms).proven_dead, (std::vector<Epoch>{Epoch{1}, Epoch{2}}));
+    EXPECT_EQ(join(locked).proven_dead, (std::vector<Epoch>{Epoch{1}, Epoch{2}}));
   });
 }
 
@@ -186,6 +184,20 @@ TEST(Membership, ALivingCopyOfTheMachineIsNoProof) {
     EXPECT_EQ(second.membership.join(rt::now() + 30s).error(), Reason::kBusy);
     EXPECT_EQ(epoch_of(server, "a"), Epoch{1});
     EXPECT_EQ(first.fenced, 0);
+  });
+}
+
+TEST(Membership, AMountThatOutlivesItsCloneRecordsNoReboot) {
+  run_sim(4, [](rt::Runtime& runtime) {
+    sim::SimKvServer server(runtime);
+    HostIdentity clone = host("x");
+    clone.boot_id = "boot-2";
+    Process(server, "a", host("x")).join_and_start();
+    Process(server, "a", clone).join_and_start();
+    Process original(server, "a", host("x"));
+    ASSERT_TRUE(original.membership.join(rt::now() + 30s, Epoch{1}));
+    EXPECT_TRUE(stands(server, kKeys.all("host") + "a/rebooted/1"));
+    EXPECT_FALSE(stands(server, kKeys.all("host") + "a/rebooted/2"));
   });
 }
 

@@ -5,6 +5,7 @@
 #include "base/log.h"
 #include "block/identity.h"
 #include "cluster/outage.h"
+#include "meta/schema/features.h"
 #include "rt/rt.h"
 
 namespace etcfs::cluster {
@@ -52,6 +53,13 @@ std::optional<NodeName> key_owner(const std::string& fs, const KnownNodes& nodes
   for (const auto& [name, node] : nodes)
     if (same_node(key, reservation_key(fs, name, {}))) return name;
   return std::nullopt;
+}
+
+// Release 0.3 takes a marked file after the grace period, even if the fence has failed.
+bool needs_bounded_requests(std::string_view fence_agent, std::uint64_t features) {
+  constexpr std::uint64_t kUnknownToThatRelease =
+      meta::kFeatureClusters | meta::kFeatureMapRuns | meta::kFeatureAdoption;
+  return fence_agent != kReservationAgent || (features & kUnknownToThatRelease) == 0;
 }
 
 Result<void> ReservationAgent::check_mount(const NodeName& node,
@@ -269,6 +277,17 @@ Result<void> ReservationAgent::verify(const FenceTarget& target) {
   ETCFS_TRY(const KnownNodes nodes, records_.nodes());  // after the keys, to know a new node's
   const std::string why = doubt(target, state, nodes);
   return why.empty() ? Result<void>() : unverified(target, why);
+}
+
+std::set<NodeName> ReservationAgent::shut_out(const std::map<NodeName, Epoch>& last) {
+  const Result<ReservationState> state = block::read_state(device_);
+  if (!state) return {};
+  const Result<KnownNodes> nodes = records_.nodes();
+  if (!nodes) return {};
+  std::set<NodeName> refused;
+  for (const auto& [node, epoch] : last)
+    if (doubt({node, epoch}, *state, *nodes).empty()) refused.insert(node);
+  return refused;
 }
 
 // Each worker waits in full, from when it has seen the host shut out. The record of the abort stays

@@ -18,6 +18,9 @@ block::ReservationKey reservation_key(const std::string& fs, const NodeName& nod
 std::optional<NodeName> key_owner(const std::string& fs, const KnownNodes& nodes,
                                   block::ReservationKey key);
 
+// Whether in-place overwrites are safe only if every host ends its requests within longest-request.
+bool needs_bounded_requests(std::string_view fence_agent, std::uint64_t features);
+
 // How long a fence waits for the commands that the target had accepted from the fenced host.
 struct FenceWaits {
   Nanos longest_request = 30s;     // if the target cannot abort them
@@ -45,6 +48,7 @@ class ReservationAgent final : public FenceAgent, public Registration {
   // Waits out `longest_request` even if that ends after the deadline.
   Result<void> fence(const FenceTarget& target, Time deadline) override;
   Registration* registration() override { return this; }
+  std::set<NodeName> shut_out(const std::map<NodeName, Epoch>& last) override;
 
   Status check(bool after_conflict) override;
   Status repair() override;

@@ -43,8 +43,7 @@ Result<FenceChoice> reservation_agent(const Config& config, meta::Kv& kv,
 }  // namespace
 
 Result<void> check_compatible_agents(const std::string& one, const std::string& other) {
-  constexpr const char* kReservations = "pr";
-  if ((one == kReservations) == (other == kReservations)) return {};
+  if ((one == cluster::kReservationAgent) == (other == cluster::kReservationAgent)) return {};
   return invalid(
       "persistent reservations shut out every host that does not use them, so all nodes must, "
       "or none");
@@ -63,7 +62,10 @@ Result<void> check_not_shut_out(const Config& config) {
                  input::option_text("--device", config.device) + input::connection_options(config));
 }
 
-void warn_about_io_timeouts(const Config& config) {
+void warn_about_io_timeouts(const Config& config, const meta::Super& super) {
+  if (super.overwrite != meta::Overwrite::kInPlace ||
+      !cluster::needs_bounded_requests(config.fence_agent, super.incompatible_features))
+    return;
   const block::Topology topology = block::topology_of(block::sysfs_directory(config.device));
   for (const std::string& cause : block::io_timeout_warnings(topology, config.longest_request))
     ETCFS_LOG_WARN("--longest-request is too short for in-place overwrites on this device",

@@ -9,6 +9,7 @@
 #include "cluster/fence_agent.h"
 #include "daemon/config.h"
 #include "meta/kv.h"
+#include "meta/schema/records.h"
 
 namespace etcfs::daemon {
 
@@ -33,6 +34,6 @@ Result<FenceChoice> fence_agent(const Config& config, meta::Kv& kv, block::Uring
 // Fails if a reservation shuts out a node that does not register. Blocks.
 Result<void> check_not_shut_out(const Config& config);
 // Logs the kernel's settings that break the assumption behind in-place overwrites.
-void warn_about_io_timeouts(const Config& config);
+void warn_about_io_timeouts(const Config& config, const meta::Super& super);
 
 }  // namespace etcfs::daemon

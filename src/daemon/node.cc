@@ -276,6 +276,7 @@ struct Node::Impl {
     space->set_nodes(
         [this](const NodeName& node, Epoch epoch) { return membership->is_current(node, epoch); });
     space->set_members([this] { return membership->members(); });
+    space->set_returning([this] { return !fencing->returning().empty(); });
     space->set_read_only(config.fs.read_only);
     if (config.discard)
       space->set_discard(
@@ -298,7 +299,7 @@ struct Node::Impl {
     if (generation != 0) ETCFS_CHECK(stream->sync());
     config.locks.generation = config.fs.generation = generation;
     config.fs.copies_last = config.membership.ttl;
-    config.fs.in_place_grace = config.locks.in_place_grace;
+    config.fs.in_place_grace = config.fencing.grace = config.locks.in_place_grace;
     locks = std::make_unique<cluster::LockService>(paced_kv, keys, *guard, *stream, *membership,
                                                    grant_loader, config.locks);
     fencing = std::make_unique<cluster::FenceService>(kv, keys, *guard, *membership,
@@ -324,7 +325,7 @@ struct Node::Impl {
     ETCFS_CHECK(locks->start());
     ETCFS_CHECK(fs->start());
     if (generation != 0) ETCFS_CHECK(fs->restore(config.predecessor->fs));
-    dead_space.emplace(kv, keys, *membership, *space);
+    dead_space.emplace(kv, keys, *membership, *fencing, *space);
     fencing->start();
     ETCFS_CHECK(rejoin());
     space->restored();

@@ -60,8 +60,10 @@ Result<DeadSpaceByNode> load_dead_space(meta::Kv& kv, const meta::Keys& keys,
 }
 
 DeadSpaceMonitor::DeadSpaceMonitor(meta::Kv& kv, const meta::Keys& keys, Membership& membership,
-                                   block::Space& space)
-    : kv_(kv), keys_(keys), space_(space), task_(kDeadSpacePause, [this] { refresh(); }) {
+                                   const FenceService& fencing, block::Space& space)
+    : kv_(kv), keys_(keys), fencing_(fencing), space_(space), task_(kDeadSpacePause, [this] {
+        refresh();
+      }) {
   membership.on_epoch_raised([due = due_](const NodeName&, Epoch) { *due = true; });
 }
 
@@ -102,6 +104,7 @@ void DeadSpaceMonitor::report(const DeadSpaceByNode& dead) {
   std::uint64_t bytes = 0;
   for (const auto& [node, space] : dead) {
     bytes += space.bytes();
+    if (fencing_.returning().contains(node)) continue;
     if (++times_seen_[node] != 2) continue;  // a fence agent is often done by the second poll
     ETCFS_LOG_WARN(
         "a dead node holds space that nobody can use: once its host is off or detached from the "

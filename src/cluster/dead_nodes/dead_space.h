@@ -5,6 +5,7 @@
 #include <memory>
 
 #include "block/space.h"
+#include "cluster/fence_service.h"
 #include "cluster/membership.h"
 #include "rt/periodic.h"
 
@@ -29,7 +30,7 @@ Result<DeadSpaceByNode> load_dead_space(meta::Kv& kv, const meta::Keys& keys,
 class DeadSpaceMonitor {
  public:
   DeadSpaceMonitor(meta::Kv& kv, const meta::Keys& keys, Membership& membership,
-                   block::Space& space);
+                   const FenceService& fencing, block::Space& space);
 
  private:
   Result<DeadSpaceByNode> load();
@@ -38,6 +39,7 @@ class DeadSpaceMonitor {
 
   meta::Kv& kv_;
   const meta::Keys& keys_;
+  const FenceService& fencing_;
   block::Space& space_;
   std::shared_ptr<bool> due_ = std::make_shared<bool>(true);  // its callback may outlive this
   std::map<NodeName, std::uint64_t> times_seen_;

@@ -1,6 +1,7 @@
 #include "cluster/fencing/host_records.h"
 
 #include <algorithm>
+#include <charconv>
 
 #include "meta/guard.h"
 #include "meta/schema/records.h"
@@ -76,11 +77,15 @@ Result<KnownNodes> HostRecords::nodes() {
   return nodes;
 }
 
+meta::PutOp HostRecords::put_preempted(const FenceTarget& target) const {
+  return {preempted_key(target), target.host, 0};
+}
+
 // Without the intent, the fence is complete and the host may be back already.
 Result<void> HostRecords::add_preempted(const FenceTarget& target) {
   const meta::Txn txn{
       .compares = {{.op = meta::Compare::Op::kGreater, .key = keys_.fence(target.node)}},
-      .success = {meta::PutOp{preempted_key(target), target.host, 0}}};
+      .success = {put_preempted(target)}};
   ETCFS_CHECK(commit(txn));
   return {};
 }
@@ -120,6 +125,30 @@ Result<void> HostRecords::set_aborting(const FenceTarget& target, bool aborting)
 Result<bool> HostRecords::is_aborting(const FenceTarget& target) {
   ETCFS_TRY(const auto records, read_prefix(aborting_key(target)));
   return !records.kvs.empty() && records.kvs[0].key == aborting_key(target);
+}
+
+meta::PutOp HostRecords::put_reboot(const Reboot& reboot) const {
+  return {keys_.all("host") + reboot.node + "/rebooted/" + std::to_string(reboot.last.v),
+          std::to_string(reboot.first.v), 0};
+}
+
+std::optional<Reboot> HostRecords::parse_reboot(const meta::KeyValue& record) const {
+  const auto epoch_in = [](std::string_view text) {
+    Epoch epoch;
+    std::from_chars(text.data(), text.data() + text.size(), epoch.v);
+    return epoch;
+  };
+  const std::string name = record.key.substr(keys_.all("host").size());
+  Reboot reboot{name.substr(0, name.find('/')), epoch_in(record.value),
+                epoch_in(name.substr(name.rfind('/') + 1))};
+  const meta::PutOp expected = put_reboot(reboot);
+  if (expected.key != record.key || expected.value != record.value) return std::nullopt;
+  return reboot;
+}
+
+Result<void> HostRecords::forget_reboot(const Reboot& reboot) {
+  ETCFS_CHECK(commit({.success = {meta::DeleteOp{put_reboot(reboot).key, {}}}}));
+  return {};
 }
 
 // Revoking the lease also frees a lock whose acquisition lost its reply.

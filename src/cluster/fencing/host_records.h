@@ -3,7 +3,9 @@
 
 #include <functional>
 #include <map>
+#include <optional>
 #include <string>
+#include <utility>
 #include <vector>
 
 #include "cluster/fence_agent.h"
@@ -19,14 +21,22 @@ struct KnownNode {
 };
 using KnownNodes = std::map<NodeName, KnownNode>;
 
-// All methods block, and retry for a few seconds.
+// The host of these epochs, or a clone of it, has since mounted with another boot id.
+struct Reboot {
+  NodeName node;
+  Epoch first, last;
+};
+
+// Methods that are not const block, and retry for a few seconds.
 class HostRecords {
  public:
   HostRecords(meta::Kv& kv, const std::string& fs_name) : kv_(kv), keys_(fs_name) {}
+  HostRecords(meta::Kv& kv, meta::Keys keys) : kv_(kv), keys_(std::move(keys)) {}
 
   Result<KnownNodes> nodes();  // every name that has ever joined
 
   // A preempted host may still have writes queued, which only the reservation keeps out.
+  meta::PutOp put_preempted(const FenceTarget& target) const;
   Result<void> add_preempted(const FenceTarget& target);
   Result<std::vector<NodeName>> preempted();
   Result<void> forget_preempted(const NodeName& node);
@@ -36,6 +46,10 @@ class HostRecords {
   // Set from before a preempt until the device has reported that its abort is complete.
   Result<void> set_aborting(const FenceTarget& target, bool aborting);
   Result<bool> is_aborting(const FenceTarget& target);
+
+  meta::PutOp put_reboot(const Reboot& reboot) const;
+  std::optional<Reboot> parse_reboot(const meta::KeyValue& record) const;  // any under host/
+  Result<void> forget_reboot(const Reboot& reboot);
 
   // Runs `task` on one node at a time. The lock expires after 15 s.
   Result<void> exclusively(const std::function<Result<void>()>& task);

@@ -14,6 +14,7 @@
 #include "block/reservations/operations.h"
 #include "block/reservations/topology.h"
 #include "block/uring_device.h"
+#include "cluster/reservation_agent.h"
 #include "ctl/backup/backup_age.h"
 #include "ctl/check_device.h"
 #include "ctl/doctor/checks.h"
@@ -141,14 +142,20 @@ Check check_identity(const Context& context, const std::string& path) {
   return {"identity", kOk, "the device belongs to this filesystem"};
 }
 
-// In-place overwrites are safe only if no request outlives --longest-request.
-Check check_timeouts(const Common& common, const std::string& path) {
+Check check_timeouts(const Common& common, const Overview& overview, const std::string& path) {
+  std::string agent = common.setting("fence-agent");
+  for (const NodeInfo& node : overview.nodes)
+    if (node.live) agent = node.live->fence_agent;  // all nodes use reservations, or none does
+  if (!cluster::needs_bounded_requests(agent, overview.super.incompatible_features))
+    return {"io-timeouts", kOk, "reservations keep out late writes"};
   const Nanos limit = input::parse_duration(common.setting("longest-request")).value_or(30s);
   const auto warnings =
       block::io_timeout_warnings(block::topology_of(block::sysfs_directory(path)), limit);
   if (warnings.empty()) return {"io-timeouts", kOk, "none exceeds longest-request"};
   return {"io-timeouts", kWarning, fmt::format("{}", fmt::join(warnings, "; ")),
-          "Lower these timeouts, or raise longest-request on all nodes."};
+          agent == cluster::kReservationAgent
+              ? "Run '" + common.command("upgrade") + "' once all nodes run this release."
+              : "Lower these timeouts, raise longest-request on all nodes, or use fence-agent=pr."};
 }
 
 void check_before_mkfs(const Context& context, const std::string& device, Checks& checks) {
@@ -238,7 +245,7 @@ void check_filesystem(const Context& context, const std::string& device, Checks&
   if (device.empty()) return;
   checks.push_back(check_identity(context, device));
   if (super.overwrite == meta::Overwrite::kInPlace || has_in_place_volume(context))
-    checks.push_back(check_timeouts(context.common, device));
+    checks.push_back(check_timeouts(context.common, *overview, device));
 }
 
 int report(const Checks& checks, bool as_json, std::ostream& out) {

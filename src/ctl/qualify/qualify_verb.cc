@@ -43,7 +43,8 @@ Check check_for_in_place(const Common& common, const std::string& path) {
   return doctor::verdict(
       "io-timeouts", causes.empty(), Level::kWarning,
       causes.empty() ? "none exceeds longest-request" : fmt::format("{}", fmt::join(causes, "; ")),
-      "Before you use in-place overwrites, lower these timeouts or raise longest-request.");
+      "For in-place overwrites without fence-agent=pr, lower these timeouts or raise "
+      "longest-request.");
 }
 
 Result<Outcome> qualify_disk(const Context& context, const QualifyOptions& options, Checks checks) {

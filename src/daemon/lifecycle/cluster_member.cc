@@ -155,12 +155,13 @@ Result<void> ClusterMember::join() {
   ETCFS_CHECK(d_.backend.lock_node_name(uuid_));
   ETCFS_CHECK(d_.backend.choose_fence_agent());
   ETCFS_CHECK(check_fence_agents());
+  // It can wait for multipathd, so it must not run while heartbeats are due.
+  if (!d_.handover.predecessor()) warn_about_io_timeouts(d_.config, super);
   if (const Result<void> started = start_first_node(super); !started) {
     const bool retryable = check_retryable(started.error(), d_.config.fs_name).has_value();
     return Err(retryable ? Reason::kUnavailable : kMountIsLost,
                explain_failed_start(started.error()).message());
   }
-  if (node_->super().overwrite == meta::Overwrite::kInPlace) warn_about_io_timeouts(d_.config);
   return check_fence_agents();  // another node may have joined at the same moment
 }
 

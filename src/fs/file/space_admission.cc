@@ -17,6 +17,7 @@ constexpr std::uint64_t kLargeBlocks = 64 * kMiB / kBlockBytes;
 constexpr unsigned kMinAttempts = 12;
 constexpr Nanos kMinWait = 15s;
 constexpr Nanos kSpacePollInterval = 2ms;
+constexpr Nanos kReturnPollInterval = 500ms;
 constexpr Nanos kMaxBackoff = 200ms;
 
 bool no_space(const Result<void>& result) { return !result && result.error() == Reason::kNoSpace; }
@@ -85,9 +86,12 @@ Result<void> SpaceAdmission::fail_if_full(std::uint64_t blocks) {
   if (enough) return {};
   const rt::WaitScope wait_scope(rt::WaitCause::kSpace);
   ETCFS_CHECK(space_.commit_pending_frees());
-  ETCFS_TRY(const bool enough_now, space_.cluster_has_free(blocks));
-  if (enough_now) return {};
-  return Reason::kNoSpace;
+  for (;; rt::sleep_for(kReturnPollInterval)) {
+    const bool returning = space_.arenas_returning();
+    ETCFS_TRY(const bool enough_now, space_.cluster_has_free(blocks));
+    if (enough_now) return {};
+    if (!returning) return Reason::kNoSpace;
+  }
 }
 
 // Later writers queue behind this one, so they cannot use up what it has collected.
