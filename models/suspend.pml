@@ -14,6 +14,7 @@
  * fails:  WITHOUT_MARGIN                clocks drift, and the deadline has no margin
  * fails:  WITHOUT_BEAT_GUARD            a beat does not compare the epoch: a fenced node resumes
  * fails:  TIMEOUT_BEYOND_DEADLINE       the kernel may keep attributes for a fixed time
+ * fails:  JOIN_OVER_BAR                 a node whose epoch an operator has barred joins again at once
  * fails:  PAUSED_BEFORE_ANSWER          assumption removed: the daemon is stopped between working out
  *                                       the timeout and handing the answer over
  */
@@ -36,6 +37,7 @@ byte answer;                 /* timeout of an answer on its way to the kernel */
 
 /* etcd */
 bool raised;
+bool barred;                 /* by etcfsctl fence: guards fail, but the epoch stands */
 /* The survivor, by its own clock. */
 byte silent;                 /* since it saw the beat move */
 bool seen_last = true;       /* what it saw is the present revision of beat/ */
@@ -82,7 +84,7 @@ end:
   :: atomic { beat == kSent ->                      /* arrives in etcd */
        if
 #ifndef WITHOUT_BEAT_GUARD
-       :: raised -> beat = kRefused
+       :: raised || barred -> beat = kRefused
 #endif
        :: else -> put_beat(); beat = kDone
        fi }
@@ -98,7 +100,7 @@ end:
   :: atomic { beat == kDone -> beat = kIdle; started = 0 }   /* the answer is lost */
   :: atomic { stray -> stray = false;
        if
-       :: !raised -> put_beat()
+       :: !raised && !barred -> put_beat()
        :: else
        fi }
   od
@@ -129,6 +131,10 @@ active proctype Survivor() {
 end:
   do
   :: atomic { !seen_last -> seen_last = true; silent = 0 }   /* the watch, at any time */
+  :: atomic { !barred -> barred = true }
+#ifdef JOIN_OVER_BAR
+  :: atomic { fenced -> raised = true }
+#endif
   :: atomic { silent == TTL && !fence_sent && !raised -> fence_sent = true; fence_fits = seen_last }
   :: atomic { fence_sent ->                                  /* arrives in etcd */
        fence_sent = false;

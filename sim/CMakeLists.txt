@@ -39,6 +39,7 @@ endforeach()
 add_test(NAME sim_locks COMMAND etcfs_sim --workload locks --new-seeds --runs 25)
 set_tests_properties(sim_locks PROPERTIES TIMEOUT 600)
 add_test(NAME sim_forwarding COMMAND etcfs_sim --workload forwarding --new-seeds --runs 20)
+add_test(NAME sim_sick_node COMMAND etcfs_sim --workload sick-node --new-seeds --runs 100)
 add_test(NAME sim_small_etcd COMMAND etcfs_sim --workload small-etcd --new-seeds --runs 16)
 # CI takes a sample. docs/testing.md has the commands for more.
 add_test(NAME sim_volumes COMMAND etcfs_sim --workload volumes --new-seeds --runs 25)

@@ -70,11 +70,13 @@ int main(int argc, char** argv) {
          "under faults in the middle of calls; locks: busy advisory locks, with "
          "faults; damage: a disk that returns wrong bytes; preallocation: ENOSPC on a device "
          "filled by fallocate; sharing: reads, mappings and stat of one file; "
- "small-etcd: nodes that try to fill a small quota; volumes: quotas, "
+         "sick-node: progress beside a node that half works; "
+         "small-etcd: nodes that try to fill a small quota; volumes: quotas, "
          "snapshots and clones, with faults; volume-steps: one fault at each transaction "
          "of a volume request (140 runs cover all requests and faults)")
       ->check(CLI::IsMember({"mixed", "contention", "fences", "forwarding", "locks", "damage",
-                             "preallocation", "sharing", "small-etcd", "volumes", "volume-steps"}));
+                             "preallocation", "sharing", "sick-node", "small-etcd", "volumes",
+                             "volume-steps"}));
   app.add_option("--nodes", options.nodes, "nodes in the cluster (0: the seed chooses 1 to 3)");
   app.add_option("--steps", options.steps, "operations of clients per run, at least");
   app.add_option("--max-states", options.max_states,

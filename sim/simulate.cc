@@ -9,6 +9,7 @@
 #include "sim/scenarios/lockers.h"
 #include "sim/scenarios/preallocation.h"
 #include "sim/scenarios/sharing.h"
+#include "sim/scenarios/sick_node.h"
 #include "sim/scenarios/small_etcd.h"
 #include "sim/volumes/workload.h"
 #include "sim/world.h"
@@ -40,6 +41,7 @@ SimReport run_workload(const SimOptions& options) {
     if (options.workload == "locks") return run_lockers(options.seed, options.verbose);
     if (options.workload == "forwarding") return run_forwarding(options.seed, options.verbose);
     if (options.workload == "sharing") return run_sharing(options.seed, options.verbose);
+    if (options.workload == "sick-node") return run_sick_node(options.seed, options.verbose);
     if (options.workload == "small-etcd")
       return run_small_etcd(options.seed, options.nodes, options.verbose);
     return Cluster::run(setup, script);

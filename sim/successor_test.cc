@@ -92,7 +92,8 @@ TEST(Successor, TellsOfAnErrorThatHasNotBeenHeard) {
       fs::RequestContext request;
       unheard = a.fs().open({}, file, O_RDWR)->handle;
       write(a, heard, 'x');
-      a.device().fail_writes(3);
+      a.device().set_error(Reason::kMedia);
+      a.device().fail_writes(1);
       EXPECT_EQ(a.fs().fsync(file, heard, false).error(), Reason::kIo);
       EXPECT_TRUE(mount.lost(unheard));
       EXPECT_TRUE(mount.lost(heard));  // the answer has not been given yet

@@ -520,16 +520,17 @@ void World::trouble_etcd() {
   if (below(2) == 0) rt::sleep_for(Nanos(below(4'000'000'000)));
 }
 
-// Fewer failures than it takes to lose something: each write is tried three times, and then once
-// more.
+// Fewer failures than it takes to lose something: a write with a media error is tried once more.
 void World::trouble_device(Slot& slot) {
   count("device errors");
-  slot.device_failed = true;
+  const bool media = below(2) == 0;  // other errors must reach no program
+  slot.device_failed = slot.device_failed || media;
   const unsigned kind = static_cast<unsigned>(below(3)),
                  times = 1 + static_cast<unsigned>(below(5));
   slot.fail_device({.reads = kind == 0 ? times : 0,
-                    .writes = kind == 1 ? times : 0,
-                    .flushes = kind == 2 ? 1U : 0U});
+                    .writes = kind == 1 ? (media ? 1 : times) : 0,
+                    .flushes = kind == 2 ? 1U : 0U,
+                    .error = media ? Reason::kMedia : Reason::kIo});
   rt::sleep_for(Nanos(below(3'000'000'000)));
   slot.fail_device({});
 }

@@ -29,6 +29,11 @@ groups:
         expr: increase(etcfs_lost_locks_total[1h]) > 0
         annotations:
           summary: "{{ $labels.node }} lost advisory locks in a fence: its log names the stopped programs"
+      - alert: EtcfsUnhealthy
+        expr: etcfs_unhealthy == 1
+        for: 15s
+        annotations:
+          summary: "{{ $labels.node }} of {{ $labels.fs }} is unhealthy: {{ $labels.cause }}"
       - alert: EtcfsDeviceFails
         expr: increase(etcfs_device_errors_total[5m]) > 0
         annotations:

@@ -122,6 +122,7 @@ struct SimDevice::Request {
   std::uint64_t block = 0, blocks = 0;
   std::vector<std::byte> bytes;  // a write without them is a discard
   bool fails = false, durable = false;
+  Reason error = Reason::kIo;
   std::uint64_t power_cycle = 0;
   SimDeviceOptions options;
   // set by the sender when it is unwound; by the disk's fiber when it has finished
@@ -162,6 +163,7 @@ Result<void> SimDevice::run(std::shared_ptr<Request> request) {
   rt::Runtime& runtime = rt::Runtime::current();
   request->power_cycle = disk_.power_cycles_;
   request->options = options_;
+  if (request->fails) request->error = error_;
   request->waiter = runtime.self();
   struct Sent {
     SimDevice& device;
@@ -234,7 +236,7 @@ Result<void> SimDevice::run(std::shared_ptr<Request> request) {
         break;
     }
     if (r->fails || gone()) {
-      r->result = Reason::kIo;
+      r->result = r->error;
       if (r->durable || r->kind == Request::Kind::kFlush) {
         ++shared->failed_flushes;
         if (r->options.failed_flush_loses) disk->cache_.clear();
@@ -259,8 +261,8 @@ Result<void> SimDevice::read(std::uint64_t offset, std::span<std::byte> into) {
   request->bytes.resize(into.size());
   request->fails = draw(options_.read_errors, fail_reads_);
   const auto bad = unreadable_.lower_bound(request->block);
-  if (bad != unreadable_.end() && *bad < request->block + request->blocks) request->fails = true;
   ETCFS_CHECK(run(request));
+  if (bad != unreadable_.end() && bad->first < request->block + request->blocks) return bad->second;
   std::memcpy(into.data(), request->bytes.data(), into.size());
   return {};
 }

@@ -122,11 +122,14 @@ class SimDevice final : public block::Device {
   // A host without a path to the disk fails its requests, or queues them until a path returns.
   enum class Path { kWorking, kFailing, kQueueing };
   void set_path(Path path);
-  // The next n requests of the kind fail with kIo, whatever the odds are.
+  // The next n requests of the kind fail, whatever the odds are.
+  void set_error(Reason error) { error_ = error; }  // of those and random failures: kIo or kMedia
   void fail_reads(unsigned n) { fail_reads_ = n; }
   void fail_writes(unsigned n) { fail_writes_ = n; }
   void fail_flushes(unsigned n) { fail_flushes_ = n; }
-  void make_unreadable(std::uint64_t block) { unreadable_.insert(block); }  // a media error
+  void make_unreadable(std::uint64_t block, Reason error = Reason::kMedia) {
+    unreadable_[block] = error;
+  }
   // Nothing of this node reaches the device any more, late writes included (a fence agent has cut
   // it off); its requests fail.
   void cut_off();
@@ -148,7 +151,8 @@ class SimDevice final : public block::Device {
   const std::string node_;
   SimDeviceOptions options_;
   std::uint64_t size_bytes_;
-  std::set<std::uint64_t> unreadable_;
+  std::map<std::uint64_t, Reason> unreadable_;
+  Reason error_ = Reason::kIo;
   std::size_t in_flight_ = 0;
   std::pair<std::uint64_t, std::uint64_t> last_write_{};
   unsigned fail_reads_ = 0, fail_writes_ = 0, fail_flushes_ = 0;

@@ -1,5 +1,6 @@
 #include "sim/fakes/sim_kv.h"
 
+#include "meta/budget/paced_kv.h"
 #include "sim/fakes/sim_kv_internal.h"
 
 namespace etcfs::sim {
@@ -16,6 +17,18 @@ struct Call {
   std::optional<R> reply;
   rt::Condition arrived;
 };
+
+std::size_t message_bytes(const meta::Txn& txn) {
+  std::size_t bytes = meta::stored_bytes(txn);
+  for (const meta::Compare& compare : txn.compares) bytes += compare.value.size();
+  return bytes;
+}
+
+std::size_t message_bytes(const WatchBatch& batch) {
+  std::size_t bytes = 0;
+  for (const auto& event : batch.events) bytes += event.kv.key.size() + event.kv.value.size();
+  return bytes;
+}
 
 class SimWatch final : public meta::Watch {
  public:
@@ -70,6 +83,9 @@ void SimWatchState::pump(const std::shared_ptr<SimWatchState>& self) {
     }
     WatchBatch batch = self->collect();
     if (batch.events.empty() && runtime.random_below(8) != 0) continue;  // seldom bare progress
+    const SimKvOptions& link = self->link->options;
+    if (link.reply_delay > Nanos{} && !batch.events.empty()) rt::sleep_for(link.reply_delay);
+    while (link.watches_stall || message_bytes(batch) > link.largest_reply) rt::sleep_for(100ms);
     self->queue.push_back(std::move(batch));
     runtime.post([self] {
       WatchBatch first = std::move(self->queue.front());
@@ -115,7 +131,7 @@ std::optional<R> SimKv::send(std::function<R(SimKvServer&)> serve, SimFault faul
         now + Nanos(runtime.random_below(static_cast<std::uint64_t>((deadline - now).count())));
   auto call = std::make_shared<Call<R>>();
   if (fault != SimFault::kLoseRequest) {
-    Time arrival = now + link_->latency(runtime);
+    Time arrival = now + link_->latency(runtime) + link_->options.request_delay;
     if (fault == SimFault::kLate)
       arrival = give_up + Nanos(runtime.random_below(
                               static_cast<std::uint64_t>(link_->options.late_max.count()) + 1));
@@ -123,9 +139,11 @@ std::optional<R> SimKv::send(std::function<R(SimKvServer&)> serve, SimFault faul
         [&server = server_, link = link_, call, fault, arrival, serve = std::move(serve)] {
           rt::sleep_until(arrival);
           if ((link->partitioned && fault != SimFault::kLate) || !server.available_) return;
+          const std::uint64_t read_before = server.bytes_read();
           R reply = serve(server);
           if (fault != SimFault::kNone) return;
-          rt::sleep_for(link->latency(server.runtime()));
+          if (server.bytes_read() - read_before > link->options.largest_reply) return;
+          rt::sleep_for(link->latency(server.runtime()) + link->options.reply_delay);
           if (link->partitioned) return;
           call->reply = std::move(reply);
           call->arrived.notify_all();
@@ -139,7 +157,9 @@ template <class R>
 Result<R> SimKv::retry(std::function<Result<R>(SimKvServer&)> serve, Time deadline) {
   rt::Runtime& runtime = server_.runtime();
   while (runtime.now() < deadline) {
-    Time attempt = std::min<Time>(deadline, runtime.now() + 500ms);
+    // The real client, too, waits longer on a slow link.
+    const Nanos patience = 500ms + link_->options.request_delay + link_->options.reply_delay;
+    Time attempt = std::min<Time>(deadline, runtime.now() + patience);
     SimFault fault = draw();
     if (fault == SimFault::kLate) fault = SimFault::kLoseRequest;
     if (auto reply = send<Result<R>>(serve, fault, attempt)) return *std::move(reply);
@@ -160,6 +180,7 @@ TxnOutcome SimKv::txn(const meta::Txn& txn, Time deadline) {
     fault = planned->second;
     planned_.erase(planned);
   }
+  if (message_bytes(txn) > link_->options.largest_request) fault = SimFault::kLoseRequest;
   auto reply = send<TxnOutcome>([txn](SimKvServer& s) { return s.txn(txn); }, fault, deadline);
   if (reply) return *std::move(reply);
   TxnOutcome unknown;

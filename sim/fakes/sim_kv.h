@@ -167,6 +167,10 @@ struct SimKvOptions {
   bool may_see_status = true;  // as a user with the role root
   bool may_compact = true;
   std::int64_t reported_quota = 0;  // as etcd 3.6
+  // A link that half works. Watch events count as replies, and none passes a lost one.
+  Nanos request_delay{}, reply_delay{};
+  std::size_t largest_request = SIZE_MAX, largest_reply = SIZE_MAX;  // in keys and values
+  bool watches_stall = false;
 };
 
 class SimKv final : public meta::Kv {

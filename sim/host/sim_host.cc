@@ -148,10 +148,11 @@ void SimHost::rejoin() {
   node_->fs().abandon();
   (void)node_->stop();
   process_->fenced_epoch = node_->retire();
-  do {
+  for (;; rt::sleep_for(100ms)) {
     node_.reset();
     while (device().requests_in_flight() > 0) rt::sleep_for(10ms);
-  } while (!start_node());
+    if (start_node()) break;
+  }
   process_->fenced_epoch.reset();
   publish();
 }
@@ -212,6 +213,7 @@ void SimHost::fail_device(DeviceErrors errors) {
   device_errors_until_ = errors.reads + errors.writes + errors.flushes > 0
                              ? Time::max()
                              : std::min(device_errors_until_, rt::now());
+  device().set_error(errors.error);
   device().fail_reads(errors.reads);
   device().fail_writes(errors.writes);
   device().fail_flushes(errors.flushes);

@@ -45,6 +45,7 @@ enum class Partition { kNone, kReplies, kRequests, kBoth };  // what etcd's conn
 
 struct DeviceErrors {  // how many of the next requests fail
   unsigned reads = 0, writes = 0, flushes = 0;
+  Reason error = Reason::kMedia;  // a node repeats those that fail with kIo
 };
 
 class SimHost {

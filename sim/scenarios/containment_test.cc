@@ -146,6 +146,7 @@ TEST(Stamps, LateStampOfAFencedNodeIsNoMismatch) {
   scenario({}, [](Cluster& c) {
     Mount& a = c.mount("a");
     write_synced(a, "f");
+    a.device().set_error(Reason::kMedia);
     a.device().fail_writes(100);
     rt::sleep_for(10s);
     ASSERT_EQ(record(c).valid.size(), 2U);  // the retries have repeated one stamp

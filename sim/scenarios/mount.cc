@@ -25,7 +25,8 @@ std::string_view last_name(std::string_view path) { return path.substr(path.rfin
 Mount::Mount(Cluster& cluster, std::string name)
     : cluster_(cluster),
       name_(std::move(name)),
-      host_(std::make_unique<SimHost>(cluster.etcd(), cluster.disk(), cluster.network(), name_)) {
+      host_(std::make_unique<SimHost>(cluster.etcd(), cluster.disk(), cluster.network(), name_)),
+      operation_limit_(cluster.options().operation_limit) {
   if (cluster.options().rejoin)
     host_->on_fenced = [this] {
       if (!std::exchange(paused_, true)) spawn([this] { rejoin(); });
@@ -64,7 +65,7 @@ int Mount::call(const std::string& what, const std::function<Status()>& body) {
   };
   in_flight_[number] = request;
   if (!restarting_) spawn(request);
-  const Nanos limit = cluster_.options().operation_limit;
+  const Nanos limit = operation_limit_;
   if (!done.wait_until(rt::now() + limit))
     cluster_.fail("no progress for " + std::to_string(limit / 1ms) + " ms: " + what + " on " +
                   name_);

@@ -60,6 +60,7 @@ class Mount {
   std::uint64_t next_request() { return ++requests_; }  // for Caller::request
   void spawn(std::function<void()> process);            // the process dies with the node
   void set_user(std::uint32_t uid, std::uint32_t gid);
+  void set_operation_limit(Nanos limit) { operation_limit_ = limit; }
   void chdir(const std::string& path);  // later paths are relative to this directory
 
   int lookup(const std::string& path);
@@ -130,6 +131,7 @@ class Mount {
   Cluster& cluster_;
   const std::string name_;
   const std::unique_ptr<SimHost> host_;
+  Nanos operation_limit_;
   fs::Caller caller_;
   Ino directory_ = kRootIno;
   std::size_t operations_ = 0;

@@ -439,7 +439,9 @@ TEST(Reservations, ANodeWhoseRegistrationHangsIsFenced) {
     Host& b = rig.mount("b");
     b.paths.before_next(kRegister, [] { rt::sleep_for(1000s); });
     b.paths.set_path("sdb", kUp);
-    rt::sleep_for(30s);
+    rt::sleep_for(3s);
+    b.mount.put("held", "back");
+    rt::sleep_for(31s);
     EXPECT_TRUE(rig.fence_is_done("b"));
     b.mount.crash();
   };

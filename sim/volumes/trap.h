@@ -38,11 +38,13 @@ inline constexpr std::array kFaultNames{
 
 inline bool is_device_fault(Fault fault) { return fault >= Fault::kReadErrors; }
 
-// Too few to lose data: a lock release gives up after two rounds of three tries.
+// Too few to lose data: a lock release gives up after two media errors.
 inline DeviceErrors device_errors(Fault fault) {
   const auto times = 1 + static_cast<unsigned>(random_below(5));
   if (fault == Fault::kReadErrors) return {.reads = times};
-  return fault == Fault::kWriteErrors ? DeviceErrors{.writes = times} : DeviceErrors{.flushes = 1};
+  if (fault != Fault::kWriteErrors) return {.flushes = 1};
+  return times < 4 ? DeviceErrors{.writes = 1}
+                   : DeviceErrors{.writes = times, .error = Reason::kIo};
 }
 
 // Injects one fault at a later transaction of a host.

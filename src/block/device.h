@@ -2,7 +2,8 @@
 // liburing); simulated: sim/fakes/sim_device. Both pass tests/contract/device_contract.
 //
 // All offsets, lengths and buffer addresses are multiples of kBlockBytes. Methods block the calling
-// fiber; many may be under way at once, and they complete in any order.
+// fiber; many may be under way at once, and they complete in any order. An error that neither
+// another path nor another attempt would avoid is kMedia.
 #pragma once
 
 #include <cstddef>
@@ -50,6 +51,10 @@ class Buffer {
   std::byte* data_ = nullptr;
   std::size_t size_ = 0;
 };
+
+// The longest discard in one request. Some devices write zeros for it, and a request that takes too
+// long counts as a hang.
+inline constexpr std::uint64_t kDiscardBytes = 64 * kMiB;
 
 struct WriteOptions {
   // Nothing is handed to the kernel from here on, however long it has waited for its turn:

@@ -44,8 +44,8 @@ TEST(ExtentReader, ReturnsTheBlocksOfEachExtentOrTheDevicesError) {
     EXPECT_EQ(buffer.data()[kBlockBytes], std::byte{2});  // beyond the extent, so unchanged
 
     device.make_unreadable(12);
-    EXPECT_EQ(reader.read_group({10, 4}).error(), Reason::kIo);
-    EXPECT_EQ(reader.read_raw({12, 1}, buffer.span()).error(), Reason::kIo);
+    EXPECT_EQ(reader.read_group({10, 4}).error(), Reason::kMedia);
+    EXPECT_EQ(reader.read_raw({12, 1}, buffer.span()).error(), Reason::kMedia);
     runtime.stop();
   });
   runtime.run();

@@ -11,7 +11,6 @@
 #include <algorithm>
 #include <cerrno>
 #include <cstring>
-#include <set>
 #include <utility>
 #include <vector>
 
@@ -31,12 +30,13 @@ using log::field;
 constexpr unsigned kDepth = 128;
 constexpr std::size_t kTransferBytes = kMiB;
 constexpr std::size_t kMaxPieces = 1024;  // UIO_MAXIOV
-// Some devices write zeros for it, and a request that takes too long counts as a dead device.
-constexpr std::uint64_t kDiscardBytes = 64 * kMiB;
 constexpr unsigned kSubmitAt = 16;  // queued submissions that wait for the turn's end no longer
 
 bool aligned(std::uint64_t n) { return n % kBlockBytes == 0; }
 bool aligned(const void* p) { return aligned(reinterpret_cast<std::uintptr_t>(p)); }
+
+// How Linux reports a medium error, a failed integrity check and a full thin pool.
+bool is_definite(int error) { return error == ENODATA || error == EILSEQ || error == ENOSPC; }
 
 void observe(int opcode, Nanos took) {
   using metrics::Histogram;
@@ -95,8 +95,8 @@ struct UringDevice::Impl {
   std::vector<Queued> queued;  // in the ring, not yet submitted
   unsigned in_flight = 0;      // transfers that have a slot
   std::size_t requests = 0;
-  std::multiset<Time> started;  // of each of them
-  bool turn_submits = false;    // somebody submits at the end of this turn
+  Time next_warning{};
+  bool turn_submits = false;  // somebody submits at the end of this turn
   bool retry_posted = false;
   rt::Condition slot_free;
 
@@ -264,11 +264,10 @@ Result<void> UringDevice::Impl::run(std::span<Transfer> transfers, Time not_afte
   struct Under {  // way; whoever unwinds this fiber waits until the kernel has done with its memory
     Impl& impl;
     Request& request;
-    std::multiset<Time>::iterator begin;
+    Time begin;
     bool on_threads;
     ~Under() {
       --impl.requests;
-      impl.started.erase(begin);
       while (request.pending > 0) {
         impl.turn_submits = false;
         impl.submit();
@@ -280,7 +279,7 @@ Result<void> UringDevice::Impl::run(std::span<Transfer> transfers, Time not_afte
         impl.reap();
       }
     }
-  } under{*this, request, started.insert(runtime.now()), on_threads(opcode)};
+  } under{*this, request, runtime.now(), on_threads(opcode)};
   const rt::WaitScope wait_scope(rt::WaitCause::kDevice);
   ++requests;
   for (Transfer& t : transfers) {
@@ -317,21 +316,22 @@ Result<void> UringDevice::Impl::run(std::span<Transfer> transfers, Time not_afte
     runtime.park();
   }
   if (request.late) return Reason::kTooLate;
-  observe(opcode, runtime.now() - *under.begin);
+  observe(opcode, runtime.now() - under.begin);
   if (request.error == 0) return {};
+  if (request.error == EOPNOTSUPP) return Reason::kNotSupported;
+  metrics::add(metrics::Counter::kDeviceErrors);
   if (request.error == EBADE) {
-    metrics::add(metrics::Counter::kDeviceErrors);
     ETCFS_LOG_WARN("device request failed", field("offset", transfers.front().offset),
                    field("error", "reservation conflict"));
-    return opcode == IORING_OP_READV ? Reason::kIo : Reason::kConflict;
+    return opcode == IORING_OP_READV ? Reason::kMedia : Reason::kConflict;
   }
-  const Reason reason = request.error == EOPNOTSUPP ? Reason::kNotSupported : Reason::kIo;
-  if (reason == Reason::kIo) metrics::add(metrics::Counter::kDeviceErrors);
-  if (reason == Reason::kIo)
+  if (is_definite(request.error) || runtime.now() >= next_warning) {  // the others are repeated
+    next_warning = runtime.now() + 1s;
     ETCFS_LOG_WARN("device request failed; see the kernel log",
                    field("offset", transfers.front().offset),
                    field("error", std::strerror(request.error)));
-  return reason;
+  }
+  return is_definite(request.error) ? Reason::kMedia : Reason::kIo;
 }
 
 Result<void> UringDevice::Impl::transfer(int opcode, std::uint64_t offset,
@@ -471,9 +471,6 @@ Result<std::uint64_t> UringDevice::poll_size() {
 
 std::uint64_t UringDevice::failed_flushes() const { return impl_->failed_flushes; }
 std::size_t UringDevice::requests_in_flight() const { return impl_->requests; }
-Nanos UringDevice::longest_wait() const {
-  return impl_->started.empty() ? Nanos{0} : impl_->runtime.now() - *impl_->started.begin();
-}
 int UringDevice::descriptor() const { return impl_->file.fd.get(); }
 bool UringDevice::is_block_device() const { return impl_->file.block_device; }
 bool UringDevice::has_volatile_cache() const { return impl_->file.volatile_cache; }

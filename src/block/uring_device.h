@@ -40,8 +40,6 @@ class UringDevice final : public Device {
   std::uint64_t size_bytes() const override;
   Result<std::uint64_t> poll_size() override;
   std::size_t requests_in_flight() const override;
-  // How long the oldest request has been under way; 0: none is.
-  Nanos longest_wait() const;
 
   int descriptor() const;  // holds the locks of try_lock_node()
   bool is_block_device() const;

@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "meta/paged_range.h"
+#include "meta/schema/barred_epoch.h"
 #include "meta/schema/features.h"
 #include "meta/schema/forwarding.h"
 #include "meta/schema/repair_mark.h"
@@ -165,11 +166,7 @@ bool add_space(Image& image, const meta::KeyValue& kv) {
   return true;
 }
 
-// Transactions compare the bytes of epochs and sequence numbers, so no other encoding works.
-Result<Epoch> exact_epoch(const std::string& value) {
-  const auto epoch = meta::decode_epoch(value);
-  return epoch && epoch->v != 0 && meta::encode_epoch(*epoch) == value ? epoch : Reason::kCorrupt;
-}
+// Transactions compare the bytes of sequence numbers, so no other encoding works.
 Result<StepNo> exact_sequence(const std::string& value) {
   const auto step = meta::decode_sequence(value);
   return step && step->v != 0 && meta::encode_sequence(*step) == value ? step : Reason::kCorrupt;
@@ -178,7 +175,8 @@ Result<StepNo> exact_sequence(const std::string& value) {
 bool add_node(Image& image, const meta::KeyValue& kv) {
   const meta::Keys& keys = image.keys;
   if (auto epoch = keys.parse_node("epoch", kv.key)) {
-    decoded(image, kv, exact_epoch(kv.value), [&](Epoch v) { image.epochs[*epoch] = v; });
+    decoded(image, kv, meta::decode_exact_epoch(kv.value),
+            [&](Epoch v) { image.epochs[*epoch] = v; });
   } else if (auto seq = keys.parse_node("seq", kv.key)) {
     decoded(image, kv, exact_sequence(kv.value), [&](StepNo v) { image.seqs[*seq] = v; });
   } else if (auto beat = keys.parse_node("beat", kv.key)) {

@@ -32,6 +32,7 @@ bool Membership::Impl::pause(Nanos duration) {
 void Membership::Impl::start() {
   ETCFS_ASSERT(guard && !group);
   group.emplace(rt::Runtime::current(), "membership");
+  health.start();
   while (last_beat == Time{} &&
          !fenced) {  // after resume(): nothing is proven yet, and others count
     group->spawn([this] { beat_once(); });
@@ -67,27 +68,36 @@ void Membership::Impl::beat_loop() {
   while (pause(until_next())) group->spawn([this] { beat_once(); });
 }
 
+// A node that gives way sends the same transaction with a compare that fails. It thus learns when
+// etcd would acknowledge a heartbeat in time again, and when it has been fenced.
 void Membership::Impl::beat_once() {
-  if (const bool well = options.healthy(); well != was_healthy) {
-    was_healthy = well;
-    if (well)
-      ETCFS_LOG_INFO("the device responds again; heartbeats resume", field("node", node));
-    else
-      ETCFS_LOG_WARN(
-          "the device does not respond, so this node sends no heartbeats; check the paths to the "
-          "device",
-          field("node", node));
-  }
-  if (!was_healthy || rt::now() < withhold_until) return;
+  health.publish();
+  const bool gives_way = health.gives_way();
+  meta::Beat beat = own_beat();
+  beat.trouble = trouble_name(health.trouble());
   meta::Txn txn;
   txn.compares.push_back(guard->compare());
-  txn.success.emplace_back(meta::PutOp{keys.beat(node), meta::encode(own_beat()), 0});
+  if (gives_way) txn.compares.push_back({.op = meta::Compare::Op::kLess, .key = keys.beat(node)});
+  txn.success.emplace_back(meta::PutOp{keys.beat(node), meta::encode(beat), 0});
   txn.failure.emplace_back(guard->read());
+  if (health.watch_lags())
+    for (auto* branch : {&txn.success, &txn.failure})
+      branch->emplace_back(meta::RangeOp{keys.all("beat"), meta::prefix_end(keys.all("beat"))});
   const Time begin = rt::now();
-  meta::TxnOutcome outcome = kv.txn(txn, begin + options.ttl);
+  const meta::TxnOutcome outcome = kv.txn(txn, begin + options.ttl);
   if (!outcome.done()) return;
-  if (outcome.reply.succeeded) return note_beat(begin, rt::now());
-  fence_self();
+  const meta::TxnReply& reply = outcome.reply;
+  if (!reply.succeeded && !guard->holds(std::get<meta::RangeReply>(reply.ops.at(0).v)))
+    return fence_self();
+  if (reply.succeeded) note_beat(begin, rt::now());
+  if (stopping || fenced) return;
+  if (reply.ops.size() > 1)
+    for (const meta::KeyValue& seen : std::get<meta::RangeReply>(reply.ops[1].v).kvs)
+      apply_beat(seen, false);
+  const bool gave_way = health.gives_way();
+  health.note_reply(begin, *group);
+  if (reply.succeeded) health.note_heartbeat(reply.revision);
+  if (gave_way && !health.gives_way()) group->spawn([this] { beat_once(); });
 }
 
 void Membership::Impl::note_beat(Time begin, Time end) {
@@ -239,6 +249,8 @@ void Membership::lease_gone(std::int64_t lease) {
 Time Membership::deadline() const { return impl_->last_beat + impl_->options.ttl - impl_->margin; }
 
 Nanos Membership::ttl() const { return impl_->options.ttl; }
+const NodeHealth& Membership::health() const { return impl_->health; }
+bool Membership::healthy() const { return impl_->health.healthy(); }
 
 bool Membership::is_current(const NodeName& node, Epoch epoch) const {
   const auto it = impl_->epochs.find(node);

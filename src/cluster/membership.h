@@ -19,6 +19,9 @@
 
 namespace etcfs::cluster {
 
+class HealthSensor;
+class NodeHealth;
+
 // Who we are, as far as it proves that a predecessor is gone.
 struct HostIdentity {
   std::string boot_id, machine_id;
@@ -31,8 +34,8 @@ struct HostIdentity {
 struct MembershipOptions {
   Nanos ttl = std::chrono::seconds(3);
   Nanos beat_interval = std::chrono::milliseconds(500);
-  // False: this node does not serve, though it runs; then it gives no beat.
-  std::function<bool()> healthy = [] { return true; };
+  Nanos longest_request = std::chrono::seconds(30);  // of the device
+  HealthSensor *etcd = nullptr, *device = nullptr;   // may be null
   // Asked before another node is fenced; may block. An outage of the device that all share keeps
   // the others from giving beats: they are not to be blamed for it.
   std::function<bool()> device_answers = [] { return true; };
@@ -82,6 +85,8 @@ class Membership {
   void lease_gone(std::int64_t lease);  // etcd does not know it: another is asked for at once
   Time deadline() const;                // start of the last proven beat + TTL - margin
   Nanos ttl() const;
+  const NodeHealth& health() const;
+  bool healthy() const;  // NodeHealth::healthy()
   // False only when the epoch is certainly no longer the node's current one.
   bool is_current(const NodeName& node, Epoch epoch) const;
   // From when on nothing that this epoch has sent can reach the device any more: Time{} where that

@@ -2,6 +2,7 @@
 // membership_join.cc, membership_peers.cc (watching and fencing others) and membership_ended.cc.
 #pragma once
 
+#include "cluster/health/node_health.h"
 #include "cluster/margin.h"
 #include "cluster/membership.h"
 #include "meta/recovering_watch.h"
@@ -15,6 +16,7 @@ struct Membership::Impl {
     Revision beat;
     Time seen{};
     Nanos ttl{};  // its own
+    std::string trouble;
   };
   // Of epochs that are over.
   struct Past {
@@ -28,6 +30,7 @@ struct Membership::Impl {
     Epoch epoch;  // 0: none yet
     std::optional<meta::Beat> beat;
     Revision epoch_revision, beat_revision;
+    bool barred = false;
     bool fence_intent = false;
     bool others = false;  // another node has a beat
     Time asked{}, answered{};
@@ -107,12 +110,11 @@ struct Membership::Impl {
   std::optional<WallTime> live_since;
   // Own proven beats: start of the last one, and since when none was more than TTL/2 after another.
   Time last_beat{}, steady_since{};
-  Time withhold_until{};  // no heartbeats before then
-  Nanos outage{0};        // what came before that: so long etcd may have served nobody
-  bool was_healthy = true;
+  Nanos outage{0};  // what came before that: so long etcd may have served nobody
+  NodeHealth health{{options.ttl, options.longest_request, options.etcd, options.device}};
   bool fenced = false, leaving = false, stopping = false;
   std::map<NodeName, Peer> peers;  // whose beat stands, without us
-  std::map<NodeName, Epoch> epochs;
+  std::map<NodeName, Epoch> epochs, barred;
   std::map<NodeName, Past> pasts;
   bool loaded = false;
   meta::RecoveringWatch epoch_watch = watch("epoch", &Impl::epoch_changed);

@@ -19,6 +19,7 @@
 #include "base/log.h"
 #include "cluster/fencing/host_records.h"
 #include "cluster/membership_impl.h"
+#include "meta/schema/barred_epoch.h"
 #include "peer/timing.h"
 
 namespace etcfs::cluster {
@@ -67,7 +68,8 @@ Result<Membership::Joined> Membership::Impl::join(Time limit, Epoch after) {
     if (held && s.rebooted) limit = given_limit + ttl;  // or a long TTL would fail every start
     // This mount has waited for the lease of `after`, but not for that of a start that failed.
     const bool settled = gone && (s.beat->epoch == after || requests_expired(s, s.asked - begin));
-    const bool free = !held || settled || s.asked - silent_since >= silence;
+    // A mount learns of a bar while its kernel still caches under the lease.
+    const bool free = !held || (settled && !s.barred) || s.asked - silent_since >= silence;
     if (free && !s.fence_intent) {
       Joined joined;
       if (take(s, joined, why) == Taken::kYes) {
@@ -121,6 +123,7 @@ Result<Membership::Impl::Standing> Membership::Impl::look(Time limit) {
   if (!epochs || !beats || !fences || !all) return Reason::kCorrupt;
   if (!epochs->kvs.empty()) {
     ETCFS_TRY(s.epoch, meta::decode_epoch(epochs->kvs[0].value));
+    s.barred = meta::is_barred(epochs->kvs[0].value);
     s.epoch_revision = epochs->kvs[0].mod_revision;
   }
   if (!beats->kvs.empty()) {
@@ -174,7 +177,7 @@ Membership::Impl::Taken Membership::Impl::take(const Standing& s, Joined& joined
     same_epoch.target = Compare::Target::kVersion;
   } else {
     same_epoch.target = Compare::Target::kValue;
-    same_epoch.value = meta::encode_epoch(s.epoch);
+    same_epoch.value = meta::encode_epoch(s.epoch, s.barred);
   }
   same_beat.key = keys.beat(node);
   same_beat.number = s.beat_revision.v;  // 0: absent

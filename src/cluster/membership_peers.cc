@@ -11,6 +11,7 @@
 
 #include "base/log.h"
 #include "cluster/membership_impl.h"
+#include "meta/schema/barred_epoch.h"
 
 namespace etcfs::cluster {
 
@@ -55,7 +56,9 @@ Result<void> Membership::Impl::load_peers() {
       now_there->second.seen = was->second.seen;
   }
   ETCFS_CHECK(epoch_watch.resume_after(outcome.reply.revision, limit));
-  return beat_watch.resume_after(outcome.reply.revision, limit);
+  ETCFS_CHECK(beat_watch.resume_after(outcome.reply.revision, limit));
+  health.note_watched(outcome.reply.revision);
+  return {};
 }
 
 meta::RecoveringWatch Membership::Impl::watch(std::string_view kind,
@@ -74,12 +77,14 @@ void Membership::Impl::epoch_changed(const meta::WatchEvent& event) {
 }
 
 void Membership::Impl::beat_changed(const meta::WatchEvent& event) {
+  health.note_watched(event.kv.mod_revision);
   apply_beat(event.kv, event.type == meta::WatchEvent::Type::kDelete);
 }
 
 void Membership::Impl::apply_epoch(const meta::KeyValue& seen) {
   const auto name = keys.parse_node("epoch", seen.key);
   const Result<Epoch> value = meta::decode_epoch(seen.value);
+  if (name && meta::is_barred(seen.value)) barred[*name] = *value;
   if (name && value) return learn_epoch(*name, *value);
   ETCFS_LOG_WARN("an epoch record does not decode; run etcfsctl check", field("key", seen.key));
 }
@@ -87,7 +92,7 @@ void Membership::Impl::apply_epoch(const meta::KeyValue& seen) {
 // `etcfsctl fence` puts the unchanged epoch. If nobody then fences this node, it resumes.
 void Membership::Impl::note_fence_request(const meta::KeyValue& put) {
   if (put.key != keys.epoch(node) || put.value != meta::encode_epoch(epoch)) return;
-  withhold_until = rt::now() + 2 * options.ttl + 1s;
+  health.note_fence_request();
   ETCFS_LOG_WARN("an operator is fencing this node: it sends no heartbeats", field("node", node));
 }
 
@@ -106,7 +111,8 @@ void Membership::Impl::apply_beat(const meta::KeyValue& seen, bool deleted) {
                    field("key", seen.key));
     return;
   }
-  peers[*name] = {beat->epoch, seen.mod_revision, rt::now(), beat->ttl};
+  if (known != peers.end() && !beat->ended) health.note_peer_heartbeat(beat->trouble);
+  peers[*name] = {beat->epoch, seen.mod_revision, rt::now(), beat->ttl, beat->trouble};
   note_ended(*name, *beat);
 }
 
@@ -141,6 +147,8 @@ std::optional<NodeName> Membership::Impl::silent_peer() const {
     const auto known = epochs.find(name);
     if (known != epochs.end() && peer.epoch < known->second) continue;  // fenced already
     const Nanos ttl = std::max(options.ttl, peer.ttl);  // it may have been started with another one
+    // The peer resumes its heartbeats once it learns that this node has the same trouble.
+    if (health.shares(peer.trouble) && now - peer.seen < 2 * ttl) continue;
     if (now - peer.seen >= ttl && now - steady_since >= heard_again) return name;
   }
   return std::nullopt;
@@ -152,7 +160,7 @@ void Membership::Impl::fence(const NodeName& name) {
   Compare same_epoch, same_beat;
   same_epoch.target = Compare::Target::kValue;
   same_epoch.key = keys.epoch(name);
-  same_epoch.value = meta::encode_epoch(peer.epoch);
+  same_epoch.value = meta::encode_epoch(peer.epoch, barred[name] == peer.epoch);
   same_beat.key = keys.beat(name);
   same_beat.number = peer.beat.v;
   txn.compares = {guard->compare(), std::move(same_epoch), std::move(same_beat)};
@@ -170,7 +178,8 @@ void Membership::Impl::fence(const NodeName& name) {
   if (!outcome.done()) return;  // if it was applied, the next try learns so
   if (outcome.reply.succeeded) {
     ETCFS_LOG_WARN("fenced a silent node: it sent no heartbeat for one TTL; check its host and log",
-                   field("node", name), field("epoch", peer.epoch.v), field("by", node));
+                   field("node", name), field("epoch", peer.epoch.v), field("by", node),
+                   field("cause", peer.trouble.empty() ? "unknown" : peer.trouble));
     return learn_epoch(name, Epoch{peer.epoch.v + 1});
   }
   for (std::size_t i = 0; i < 2; ++i)

@@ -3,6 +3,7 @@
 
 #include "base/log.h"
 #include "cluster/membership_impl.h"
+#include "meta/schema/barred_epoch.h"
 
 namespace etcfs::cluster {
 
@@ -28,7 +29,7 @@ Result<Membership::Joined> Membership::Impl::resume(Epoch mine, Time limit) {
   if (!value(0) || !value(1)) return Reason::kFenced;
   ETCFS_TRY(const Epoch now, meta::decode_epoch(*value(0)));
   ETCFS_TRY(const meta::Beat beat, meta::decode_beat(*value(1)));
-  if (now != mine || beat.epoch != mine) return Reason::kFenced;
+  if (now != mine || beat.epoch != mine || meta::is_barred(*value(0))) return Reason::kFenced;
   // By another way to the device: our lock there says nothing of what was sent along the old one.
   if (beat.device_dev != host.device_dev || beat.device_ino != host.device_ino)
     return Reason::kFenced;

@@ -410,17 +410,15 @@ TEST(Membership, HeartbeatsDuringAnOutageScaleWithTheTtl) {
   for (const auto& [ttl, per_ttl] : {std::pair{3s, 30}, {9s, 30}, {30s, 60}}) {
     run_sim(1, [ttl = ttl, per_ttl = per_ttl](rt::Runtime& runtime) {
       sim::SimKvServer server(runtime);
-      int heartbeats = 0;
       MembershipOptions options;
       options.ttl = ttl;
-      options.healthy = [&] { return ++heartbeats > 0; };
       Process a(server, "a", host("a"), {}, options);
       a.join_and_start();
       server.set_available(false);
       rt::sleep_for(ttl);
-      heartbeats = 0;
+      const std::uint64_t before = a.kv.txns_sent();
       rt::sleep_for(ttl);
-      EXPECT_NEAR(heartbeats, per_ttl, 1);
+      EXPECT_NEAR(a.kv.txns_sent() - before, per_ttl, 1);
     });
   }
 }

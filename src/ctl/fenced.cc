@@ -13,6 +13,7 @@
 #include "ctl/node_records.h"
 #include "ctl/output.h"
 #include "ctl/verb.h"
+#include "meta/schema/barred_epoch.h"
 #include "rt/rt.h"
 
 namespace etcfs::ctl {
@@ -31,6 +32,7 @@ Result<Standing> look(const Context& context, const NodeName& node) {
   Standing out;
   if (const auto* kv = found(0)) {
     ETCFS_TRY(out.epoch, meta::decode_epoch(kv->value));
+    out.barred = meta::is_barred(kv->value);
   }
   if (const auto* kv = found(1)) {
     ETCFS_TRY(out.beat, meta::decode_beat(kv->value));
@@ -53,7 +55,7 @@ meta::Txn if_unchanged(const meta::Keys& keys, const NodeName& node, const Stand
   meta::Compare same_epoch;
   same_epoch.target = meta::Compare::Target::kValue;
   same_epoch.key = keys.epoch(node);
-  same_epoch.value = meta::encode_epoch(s.epoch);
+  same_epoch.value = meta::encode_epoch(s.epoch, s.barred);
   txn.compares.push_back(std::move(same_epoch));
   return txn;
 }

@@ -10,6 +10,7 @@ namespace etcfs::ctl {
 
 struct Standing {
   Epoch epoch;
+  bool barred = false;
   std::optional<meta::Beat> beat;
   Revision beat_mod, fence_mod;  // 0: absent
   bool holds_epoch() const { return beat && beat->epoch >= epoch; }

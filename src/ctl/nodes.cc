@@ -17,6 +17,7 @@ std::string nodes_json(const Context& context, const Overview& o) {
     json.begin_object()
         .field("name", node.name)
         .field("state", state_name(node.state))
+        .field("trouble", node.trouble())
         .field("epoch", node.epoch.v)
         .field("arenas", node.arenas)
         .field("quarantined_arenas", node.quarantined)

@@ -4,6 +4,7 @@
 
 #include <algorithm>
 
+#include "base/text.h"
 #include "block/arena.h"
 #include "block/overwrite_reserve.h"
 #include "ctl/output.h"
@@ -153,6 +154,9 @@ std::map<NodeName, Epoch> live_epochs(const std::vector<NodeInfo>& nodes) {
 std::string quarantine_text(const Common& common, const std::vector<NodeInfo>& nodes) {
   std::string out, dead, returned;
   for (const NodeInfo& node : nodes) {
+    if (!node.trouble().empty())
+      out += fmt::format("{}: unhealthy at its last heartbeat: {}\n", node.name,
+                         escape_controls(node.trouble()));
     if (node.suspended())
       out +=
           node.name + ": suspended or just ended; it has its etcd lease but sends no heartbeats\n";

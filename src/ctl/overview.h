@@ -32,6 +32,8 @@ struct NodeInfo {
   cluster::DeadSpace dead;
   // Its process renews the lease, or did until a few seconds ago, but cannot commit heartbeats.
   bool suspended() const { return watched && state == State::kSilent && live; }
+  // Why it was unhealthy at its last heartbeat; empty: it was not.
+  std::string trouble() const { return beat ? beat->trouble : ""; }
   bool watched = false;  // for long enough to see a heartbeat
 };
 // The nodes that are not known to be dead. The last node to die is never fenced, but its lease

@@ -11,10 +11,14 @@
 #include "cluster/dead_nodes/dead_space.h"
 #include "cluster/etcd_care.h"
 #include "cluster/fencing/monitored_device.h"
+#include "cluster/health/etcd_link.h"
+#include "cluster/health/node_health.h"
+#include "cluster/health/retrying_device.h"
 #include "cluster/monitoring/storage_monitor.h"
 #include "cluster/outage.h"
 #include "cluster/scrub/scrubber.h"
 #include "daemon/loss_report.h"
+#include "daemon/predecessor.h"
 #include "fs/durability/loss_ledger.h"
 #include "fs/rejoin/ended_epoch.h"
 #include "fs/store/family_contents.h"
@@ -30,37 +34,26 @@ namespace {
 
 constexpr Nanos kGaugeRefreshInterval = 2s;
 
-// The data of uncommitted steps was only in the memory of that process, so nothing is repeated.
-std::shared_ptr<fs::EndedEpoch> ended_epoch_of(const Predecessor& before) {
-  auto ended = std::make_shared<fs::EndedEpoch>();
-  ended->epoch = before.epoch;
-  ended->legacy = before.fs;
-  ended->locks_known = !before.incomplete;
-  ended->steps = before.steps;
-  for (fs::Effect& effect : ended->legacy.effects)
-    if (!effect.is_forwarded()) effect = {.request = effect.request};
-  for (const fs::LegacyFile& file : before.fs.files)
-    ended->writes.push_back({.step = fs::UncommittedWrites::kNever, .file = {.ino = file.ino}});
-  return ended;
-}
-
 }  // namespace
 
 struct Node::Impl {
   Impl(meta::Kv& kv, block::Device& device, fs::KernelCache& kernel, NodeConfig config)
       : kv(kv),
-        device(device, [this] { on_shut_out(); }),
+        registered(device, [this] { on_shut_out(); }),
         kernel(kernel),
         config(std::move(config)),
         keys(this->config.fs_name) {}
 
   meta::Kv& kv;  // for heartbeats, fences and stamps, which never wait for room in etcd
   meta::Budget budget;
-  meta::PacedKv paced_kv{kv, budget};
-  cluster::MonitoredDevice device;
+  cluster::MonitoredDevice registered;
   fs::KernelCache& kernel;
   NodeConfig config;
   meta::Keys keys;
+  cluster::EtcdLink link{kv, keys, config.membership.ttl};
+  meta::PacedKv paced_kv{link, budget};
+  cluster::RetryingDevice device{registered,
+                                 {config.membership.ttl, config.membership.longest_request}};
   fs::FamilyContentsLoader grant_loader{keys};
   meta::Super super;
   std::unique_ptr<cluster::Membership> membership;
@@ -137,27 +130,13 @@ struct Node::Impl {
     return membership->join(rt::now() + config.start_timeout, before ? before->epoch : last);
   }
 
-  // The predecessor's steps that have not committed, once more: the same ones under the same
-  // numbers, so that each is applied once, whatever of it may still arrive.
   Result<void> start_stream(StepNo committed) {
     if (config.memory) {
       step_log = std::make_unique<meta::StepLog>(*config.memory);
       stream->keep_steps(*step_log);
     }
-    if (generation == 0) {
-      stream->start(committed);
-      return {};
-    }
-    const auto& steps = config.predecessor->steps;
-    stream->start(committed, steps.empty() ? committed : steps.back().number);
-    for (const meta::KeptStep& kept : steps) {
-      if (kept.number <= committed) continue;
-      const StepNo number = stream->append(kept.step);
-      if (number != kept.number) return Reason::kCorrupt;
-    }
-    // Another successor may have come as far as that, and its next step may still arrive: either it
-    // fails after this empty one, or it takes the place of that.
-    stream->append({});
+    if (generation != 0) return continue_stream(*stream, *config.predecessor, committed);
+    stream->start(committed);
     return {};
   }
 
@@ -232,9 +211,10 @@ struct Node::Impl {
       block::Buffer first = block::Buffer::allocate(kBlockBytes);
       ETCFS_CHECK(device.read(0, first.span()));
     }
-    config.membership.healthy = [this, healthy = config.membership.healthy] {
-      return healthy() && !device.stalled();
-    };
+    if (config.ended) link.probe();
+    if (link.symptom()) return Reason::kUnavailable;  // it would only take locks and stall again
+    config.membership.etcd = &link;
+    config.membership.device = &device;
     config.membership.peer_channel = has_peer_channel();
     membership = std::make_unique<cluster::Membership>(kv, keys, config.name, config.host,
                                                        config.membership);
@@ -295,6 +275,7 @@ struct Node::Impl {
     ETCFS_TRY(const auto joined, start_membership());
     ETCFS_CHECK(enter_device());
     ETCFS_CHECK(start_stamper());
+    ETCFS_CHECK(start_retries());
     // What is read from here on, arenas above all, is as the predecessor has left it.
     if (generation != 0) ETCFS_CHECK(stream->sync());
     config.locks.generation = config.fs.generation = generation;
@@ -353,7 +334,7 @@ struct Node::Impl {
       config.fence_agent->resume(self);
     else
       ETCFS_CHECK(config.fence_agent->enter(self));
-    if (auto* registration = config.fence_agent->registration()) device.monitor(*registration);
+    if (auto* registration = config.fence_agent->registration()) registered.monitor(*registration);
     return {};
   }
 
@@ -377,9 +358,20 @@ struct Node::Impl {
     const Result<void> verified =
         stamper->start(generation != 0 ? Mount::kResumed : fresh, rt::now() + config.start_timeout);
     if (verified || keeps_heartbeat(verified.error())) return verified;
-    device.stop();
+    registered.stop();
     if (membership->leave() && config.fence_agent) config.fence_agent->leave();
     return verified;
+  }
+
+  // A fenced node stays out while its device cannot take the stamp.
+  Result<void> start_retries() {
+    if (config.ended && device.symptom()) return Reason::kIo;
+    device.start(
+        {.ended = [this] { return fenced; },
+         .lease_deadline = [this] { return membership->deadline(); },
+         .gives_way = [this] { return membership->health().has_lost_device(); },
+         .write_soon = [this] { return !config.fs.read_only() && stamper->stamp_soon(); }});
+    return {};
   }
 
   void start_scrubber() {
@@ -416,7 +408,7 @@ struct Node::Impl {
                      log::field("folded", n.folded), log::field("unknown", n.unknown));
     }
     if (care) care->stop();
-    device.stop();
+    registered.stop();
     if (membership) {
       if (started && !fenced) {
         if (const Time end = channel->requests_expire(); rt::now() < end) rt::sleep_until(end);

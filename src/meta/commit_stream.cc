@@ -257,7 +257,7 @@ void CommitStream::Impl::settle(const std::vector<OpReply>& ops, bool progress_e
   if (epochs->kvs.empty()) return fence("the epoch is gone from etcd");
   const Result<Epoch> epoch = decode_epoch(epochs->kvs[0].value);
   if (!epoch) return fence("the epoch in etcd does not decode");
-  if (*epoch != guard.epoch()) return fence(nullptr);
+  if (!guard.holds(*epochs)) return fence(nullptr);
   StepNo seq{0};
   if (!seqs->kvs.empty()) {
     const Result<StepNo> got = decode_sequence(seqs->kvs[0].value);

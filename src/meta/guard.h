@@ -15,6 +15,10 @@ class Guard {
   Epoch epoch() const { return epoch_; }
   Compare compare() const;  // epoch/<node> == epoch
   RangeOp read() const;     // for the failure branch
+  // Whether the reply to read() shows the epoch neither raised nor barred.
+  bool holds(const RangeReply& stored) const {
+    return !stored.kvs.empty() && stored.kvs[0].value == value_;
+  }
 
  private:
   NodeName node_;

@@ -84,7 +84,14 @@ tests:
   - interval: 1m
     input_series:
       - {series: 'etcfs_device_errors_total{fs="f",node="a"}', values: 0x5 1x10}
+      - {series: 'etcfs_unhealthy{fs="f",node="a",cause="device-failing"}', values: 0x5 1x10}
     alert_rule_test:
+      - {alertname: EtcfsUnhealthy, eval_time: 5m, exp_alerts: []}
+      - alertname: EtcfsUnhealthy
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {fs: f, node: a, cause: device-failing}
+            exp_annotations: {summary: "a of f is unhealthy: device-failing"}
       - {alertname: EtcfsDeviceFails, eval_time: 5m, exp_alerts: []}
       - {alertname: EtcfsDeviceFails, eval_time: 15m, exp_alerts: []}
       - alertname: EtcfsDeviceFails

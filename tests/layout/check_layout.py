@@ -47,9 +47,10 @@ RECORD_KEY = (r"(?:(?:meta::)?extents_key|"
 RECORD_VALUE = r"\bencode\(\s*(?:meta::(?:Dirent|Inode)\b|[\w.>-]*\brec\s*\))"
 MUTATION = r"(?:\b(?:put|erase|PutOp|DeleteOp|Mutation)|\bmutations(?:\.\w+|\s*=))\s*[({][\s{]*(?:\.key = )?"
 
-# ExtentReader, a decorator of Device, and the readers of snapshot tokens and manifests.
+# ExtentReader, the decorators of Device, and the readers of snapshot tokens and manifests.
 # Block 0 holds no file data, so any file may read it. qualify reads a disk that has no filesystem.
 DEVICE_READERS = ("src/block/extent_reader.cc", "src/cluster/fencing/monitored_device.h",
+                  "src/cluster/health/retrying_device.cc",
                   "src/volume/stored_manifest.cc", "src/check/manifests.cc", "src/ctl/backup/backup_file.cc",
                   "src/ctl/qualify/scratch_area.cc")
 

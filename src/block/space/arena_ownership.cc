@@ -127,10 +127,8 @@ Result<void> ArenaOwnership::try_swap(std::span<const ArenaNo> arenas) {
                                       .mod_revision = reply.revision});
     return {};
   }
-  const auto& epochs = std::get<meta::RangeReply>(reply.ops.at(0).v).kvs;
-  if (epochs.empty()) return Reason::kCorrupt;
-  ETCFS_TRY(const Epoch epoch, meta::decode_epoch(epochs[0].value));
-  if (epoch != session_.epoch()) return Reason::kFenced;
+  if (!session_.guard().holds(std::get<meta::RangeReply>(reply.ops.at(0).v)))
+    return Reason::kFenced;
   for (std::size_t i = 0; i < arenas.size(); ++i) {
     auto& found = std::get<meta::RangeReply>(reply.ops.at(i + 1).v);
     found.revision = reply.revision;

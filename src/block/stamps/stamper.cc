@@ -169,7 +169,7 @@ Result<void> Stamper::maintain(Trigger trigger) {
     writer_ = true;
     needed_ = record.newest().generation + 1;
   }
-  const bool due = writer_ && is_due(record, trigger);
+  const bool due = std::exchange(forced_, false) || (writer_ && is_due(record, trigger));
   confirmed_seen_ = record.confirmed;
   return due ? stamp(state, std::move(record)) : Result<void>();
 }

@@ -49,6 +49,12 @@ class Stamper {
   Result<void> start(Mount mount, Time deadline);
   // With `clean`, covers the last writes with a stamp. Blocks.
   void stop(bool clean);
+  // Writes a stamp within a second even if none is due, as a test of the device.
+  // Returns false after stop().
+  bool stamp_soon() {
+    forced_ = recheck_ = true;
+    return !stopping_;
+  }
 
  private:
   enum class Trigger { kRequest, kTimer, kUnmount };
@@ -72,6 +78,7 @@ class Stamper {
   bool enabled_ = false;    // the filesystem has the feature, and block 0 is intact
   bool recheck_ = false;    // the record has changed, or work is left
   bool requested_ = false;  // a joining node waits for a stamp
+  bool forced_ = false;
   bool damage_logged_ = false;
   bool stopping_ = false;
   std::uint64_t awaited_ = 0;  // the generation that this node requested when it joined

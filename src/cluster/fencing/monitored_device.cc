@@ -9,7 +9,6 @@ namespace etcfs::cluster {
 namespace {
 constexpr Nanos kCheckInterval = 2s;
 constexpr Nanos kRetryPause = 100ms;
-constexpr Nanos kLongestRepair = 30s;  // more than a repair waits for an unreachable etcd
 constexpr int kAttempts = 6;
 }  // namespace
 
@@ -34,10 +33,6 @@ void MonitoredDevice::stop() {
   if (monitor_) monitor_->wait();
 }
 
-bool MonitoredDevice::stalled() const {
-  return repairing_since_ && rt::now() - *repairing_since_ > kLongestRepair;
-}
-
 void MonitoredDevice::check(Registration& registration) {
   using enum Registration::Status;
   checks_started_++;
@@ -46,9 +41,7 @@ void MonitoredDevice::check(Registration& registration) {
   if (status == kNeedsRepair) {
     held_ = true;
     changed_.wait([this] { return writes_ == 0; });
-    repairing_since_ = rt::now();
     status = registration.repair();
-    repairing_since_.reset();
     held_ = status != kIntact;
   }
   if (status == kLost) lose_access();

@@ -20,8 +20,7 @@ class MonitoredDevice final : public block::Device {
   ~MonitoredDevice() override;
 
   void monitor(Registration& registration);
-  void stop();           // blocks until a check in progress has ended
-  bool stalled() const;  // a registration hangs, and holds back all writes
+  void stop();  // blocks until a check in progress has ended
 
   Result<void> read(std::uint64_t offset, std::span<std::byte> into) override {
     return device_.read(offset, into);
@@ -48,7 +47,6 @@ class MonitoredDevice final : public block::Device {
   std::uint64_t checks_started_ = 0, checks_ended_ = 0;
   bool conflict_ = false;  // since the last check started
   bool held_ = false, shut_out_ = false, stopped_ = false;
-  std::optional<Time> repairing_since_;
   rt::Condition changed_;
   std::optional<rt::Group> monitor_;
 };

@@ -434,11 +434,7 @@ LockStore::Reply LockStore::fail(const meta::TxnOutcome& outcome, std::optional<
 // Checks the reply to Guard::read(). Returns false if this node is fenced.
 bool LockStore::check_epoch(const meta::TxnReply& reply, std::size_t position) {
   const meta::RangeReply* stored = range_at(reply, position);
-  if (!stored) return true;
-  if (!stored->kvs.empty()) {
-    const Result<Epoch> epoch = meta::decode_epoch(stored->kvs.front().value);
-    if (epoch && *epoch == self_.epoch) return true;
-  }
+  if (!stored || guard_.holds(*stored)) return true;
   on_fenced_();
   return false;
 }

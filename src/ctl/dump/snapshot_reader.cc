@@ -85,7 +85,7 @@ void SnapshotReader::close_all_but_last() {
 
 int SnapshotReader::report(const Err& failure) {
   if (failure.has_message()) return context_.fail(failure.message());
-  if (failure.reason() == Reason::kIo)
+  if (failure.reason() == Reason::kIo || failure.reason() == Reason::kMedia)
     return context_.fail("cannot read the device: input/output error");
   if (failure.reason() == Reason::kCorrupt && !snapshots_.empty()) {
     const Result<void> present = check_not_removed();

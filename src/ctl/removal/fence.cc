@@ -2,7 +2,9 @@
 // reports.
 //
 // A node trusts its locks for one TTL after each heartbeat, so its epoch may end only after a TTL
-// of silence. `fence` therefore asks a live node to withhold its heartbeats first.
+// of silence. `fence` therefore asks a live node to withhold its heartbeats first. If they go
+// on, it bars the epoch. That comes second, because a barred node of release 0.3 or older may give
+// up its mount.
 #include <spdlog/fmt/fmt.h>
 
 #include <algorithm>
@@ -13,11 +15,10 @@
 #include "ctl/node_records.h"
 #include "ctl/output.h"
 #include "ctl/verb.h"
+#include "meta/schema/barred_epoch.h"
 
 namespace etcfs::ctl {
 namespace {
-
-constexpr int kMaxRequests = 6;
 
 // Whether the compares held.
 Result<bool> commit(const Context& context, const meta::Txn& txn) {
@@ -26,13 +27,17 @@ Result<bool> commit(const Context& context, const meta::Txn& txn) {
   return outcome.reply.succeeded;
 }
 
-// The request is a put of the unchanged epoch. The node watches that key, and nothing is left
-// behind.
-Result<bool> request_silence(const Context& context, const NodeName& node, Epoch epoch) {
+// A put of the unchanged epoch is the request for silence. The node watches that key, and nothing
+// is left behind.
+Result<bool> rewrite_epoch(const Context& context, const NodeName& node, Epoch epoch, bool barred) {
   const std::string key = context.keys.epoch(node), value = meta::encode_epoch(epoch);
   return commit(
       context, {.compares = {{.target = meta::Compare::Target::kValue, .key = key, .value = value}},
-                .success = {meta::PutOp{key, value}}});
+                .success = {meta::PutOp{key, meta::encode_epoch(epoch, barred)}}});
+}
+
+Nanos ttl_of(const Context& context, const meta::Beat& heartbeat) {
+  return heartbeat.ttl > 0ms ? Nanos(heartbeat.ttl) : context.common.ttl;
 }
 
 Result<bool> another_node_has_agent(const Context& context, const NodeName& node) {
@@ -50,12 +55,11 @@ Result<bool> another_node_has_agent(const Context& context, const NodeName& node
 Result<bool> fence_if_silent(const Context& context, const NodeName& node, Epoch epoch) {
   ETCFS_TRY(const Standing before, look(context, node));
   if (before.epoch != epoch || !before.beat) return true;
-  const Nanos ttl = before.beat->ttl > 0ms ? Nanos(before.beat->ttl) : context.common.ttl;
   const auto changed = [&]() -> Result<bool> {
     ETCFS_TRY(const Standing now, look(context, node));
     return now.epoch != epoch || now.beat_mod != before.beat_mod;
   };
-  ETCFS_TRY(const bool moved, listen(ttl, changed));
+  ETCFS_TRY(const bool moved, listen(ttl_of(context, *before.beat), changed));
   if (!moved) {
     meta::Txn txn = if_unchanged(context.keys, node, before);
     txn.success.emplace_back(
@@ -68,6 +72,18 @@ Result<bool> fence_if_silent(const Context& context, const NodeName& node, Epoch
   }
   ETCFS_TRY(const Standing after, look(context, node));
   return after.epoch != epoch;
+}
+
+Result<void> fence_live_node(const Context& context, const NodeName& node,
+                             const meta::Beat& heartbeat) {
+  for (const bool barred : {false, true}) {
+    ETCFS_CHECK(rewrite_epoch(context, node, heartbeat.epoch, barred));
+    for (const Time limit = rt::now() + ttl_of(context, heartbeat); rt::now() < limit;) {
+      ETCFS_TRY(const bool over, fence_if_silent(context, node, heartbeat.epoch));
+      if (over) return {};
+    }
+  }
+  return Reason::kConflict;
 }
 
 int report_fence(const Context& context, const NodeName& node, Epoch epoch) {
@@ -102,24 +118,18 @@ int fence(const Context& context, bool yes) {
   if (!first) return context.fail_etcd(first.error());
   const std::optional<meta::Beat> heartbeat = first->beat;
   if (!heartbeat) return context.fail(fmt::format("node '{}' is not mounted", node));
-  const Epoch epoch = heartbeat->epoch;
-  for (int requests = 0; requests < kMaxRequests; ++requests) {
-    const auto over = fence_if_silent(context, node, epoch);
-    if (!over) return context.fail_etcd(over.error());
-    if (*over) return report_fence(context, node, epoch);
-    if (requests == 0 && !yes &&
-        !context.confirm(
-            fmt::format(
-                "Node '{}' is alive. It loses its locks and may lose writes that are not synced.\n"
-                "Type the name of the node to continue: ",
-                node),
-            node))
-      return context.fail("nothing was done");
-    if (const auto sent = request_silence(context, node, epoch); !sent)
-      return context.fail_etcd(sent.error());
+  const auto over = fence_if_silent(context, node, heartbeat->epoch);
+  if (!over) return context.fail_etcd(over.error());
+  if (!*over) {
+    const std::string question = fmt::format(
+        "Node '{}' is alive. It loses its locks and may lose writes that are not synced.\n"
+        "Type the name of the node to continue: ",
+        node);
+    if (!yes && !context.confirm(question, node)) return context.fail("nothing was done");
+    if (const auto fenced = fence_live_node(context, node, *heartbeat); !fenced)
+      return context.fail_etcd(fenced.error());
   }
-  return context.fail(fmt::format(
-      "node '{}' keeps sending heartbeats, as release 0.1 does: stop it on its host", node));
+  return report_fence(context, node, heartbeat->epoch);
 }
 
 Result<bool> owns_arenas(const Context& context, const NodeName& node) {

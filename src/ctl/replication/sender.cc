@@ -112,7 +112,8 @@ Result<void> Sender::transfer(const meta::SnapshotInfo& snapshot, std::uint64_t 
     return invalid(stream.message() + "; restore or delete the file, and replicate again");
   }
   if (!stream && offset != 0 &&
-      (stream.error() == Reason::kIo || stream.error() == Reason::kCorrupt)) {
+      (stream.error() == Reason::kIo || stream.error() == Reason::kMedia ||
+       stream.error() == Reason::kCorrupt)) {
     ETCFS_CHECK(reader_.check_not_removed());
     ETCFS_CHECK(drop([&](const meta::SnapshotInfo& other) { return other.id == snapshot.id; }));
     return invalid("cannot read the snapshots of the interrupted transfer (" + stream.message() +

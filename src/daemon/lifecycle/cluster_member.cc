@@ -24,6 +24,7 @@ NodeConfig node_settings(const Config& config) {
   node.name = config.node;
   node.membership.ttl = config.ttl;
   node.membership.beat_interval = std::min<Nanos>(500ms, config.ttl / 6);
+  node.membership.longest_request = config.longest_request;
   node.membership.version = kVersion;
   node.membership.mountpoint = config.mountpoint;
   node.membership.source = config.source;

@@ -141,7 +141,6 @@ void HostBackend::describe_host(NodeConfig& node) {
   node.host.device_ino = device_->node_ino();
   node.host.device_lock_taken = true;
   node.membership.host = host_name();
-  node.membership.healthy = [this] { return device_->longest_wait() < config_.longest_request; };
   if (!config_.peer_channel) return;
   peer::TlsOptions tls{.address = config_.peer_address, .ports = config_.peer_ports};
   for (const std::string& endpoint : config_.endpoints)

@@ -32,7 +32,8 @@ Result<void> Preflight::check_vital_keys() const {
 
 Err Preflight::unreadable_filesystem(Reason reason, bool mounted) const {
   if (reason == Reason::kCorrupt) return damaged_key(meta::Keys(config_.fs_name).super());
-  if (reason == Reason::kIo) return {reason, "device " + config_.device + " cannot be read"};
+  if (reason == Reason::kIo || reason == Reason::kMedia)
+    return {reason, "device " + config_.device + " cannot be read"};
   if (reason != Reason::kNotFound) return backend_.etcd_failure(reason);
   if (mounted) return {kMountIsLost, "the filesystem is not in etcd any more"};
   return {reason,

@@ -9,6 +9,7 @@
 #include "base/log_queue.h"
 #include "base/metrics.h"
 #include "base/text.h"
+#include "cluster/health/node_health.h"
 #include "daemon/node.h"
 #include "fuse/caller_info.h"
 #include "input/monitor_socket.h"
@@ -87,8 +88,11 @@ std::string_view Monitor::refresh() {
   if (subject.phase == Phase::kFailed) return "failed";
   if (subject.phase == Phase::kStopping) return "stopping";
   if (metrics::value(Gauge::kSuspended) != 0) return "suspended";
-  metrics::set(Gauge::kLiveNodes, subject.node->membership().members().size());
-  return "ready";
+  const cluster::Membership& membership = subject.node->membership();
+  metrics::set(Gauge::kLiveNodes, membership.members().size());
+  const cluster::Trouble trouble = membership.health().trouble();
+  if (trouble == cluster::Trouble::kEtcdSlow) return "suspended";
+  return trouble == cluster::Trouble::kNone ? "ready" : trouble_name(trouble);
 }
 
 std::string Monitor::path_of(Ino ino) const {

@@ -178,9 +178,7 @@ Result<bool> Advisory::take_answer(File& file, const meta::TxnReply& reply) {
   const auto* epoch = std::get_if<meta::RangeReply>(&reply.ops[0].v);
   const auto* key = std::get_if<meta::RangeReply>(&reply.ops[1].v);
   if (!epoch || !key) return Reason::kCorrupt;
-  const auto now =
-      epoch->kvs.empty() ? Result<Epoch>(Epoch{}) : meta::decode_epoch(epoch->kvs[0].value);
-  if (!now || *now != d_.guard.epoch()) {
+  if (!d_.guard.holds(*epoch)) {
     d_.stream.fence_now();
     return Reason::kFenced;
   }

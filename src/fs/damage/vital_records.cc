@@ -2,6 +2,7 @@
 
 #include <sys/stat.h>
 
+#include "meta/schema/barred_epoch.h"
 #include "meta/schema/records.h"
 
 namespace etcfs::fs {
@@ -24,11 +25,6 @@ bool decodes(std::string_view value) {
 bool is_directory(std::string_view value) {
   const auto inode = meta::decode_inode(value);
   return inode && S_ISDIR(inode->mode);
-}
-
-bool is_epoch(std::string_view value) {
-  const auto epoch = meta::decode_epoch(value);
-  return epoch && epoch->v != 0 && meta::encode_epoch(*epoch) == value;  // guards compare the bytes
 }
 
 bool is_sequence(std::string_view value) {
@@ -62,8 +58,8 @@ Result<std::string> find_damaged_vital_key(const RangeReader& read, const meta::
   for (const Vital& vital :
        {Vital{keys.super(), decodes<meta::decode_super>, true},
         Vital{keys.inode(kRootIno), is_directory, true},
-        Vital{keys.epoch(node), is_epoch, has_committed}, Vital{keys.seq(node), is_sequence},
-        Vital{keys.beat(node), decodes<meta::decode_beat>}}) {
+        Vital{keys.epoch(node), decodes<meta::decode_exact_epoch>, has_committed},
+        Vital{keys.seq(node), is_sequence}, Vital{keys.beat(node), decodes<meta::decode_beat>}}) {
     ETCFS_TRY(const auto stored, read({.key = vital.key}));
     if (stored.kvs.empty() && vital.key == keys.super()) {
       ETCFS_TRY(const bool exists, any_inode_from(read, keys, kRootFamily));

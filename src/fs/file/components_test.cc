@@ -102,7 +102,7 @@ TEST(ExtentStore, CommitsLoadsAndErasesExternalExtents) {
 
 // --- BlockIo
 
-TEST(BlockIo, MergesAdjacentWritesAndRetries) {
+TEST(BlockIo, MergesAdjacentWritesAndReportsFailures) {
   with_components([](FileParts& c) {
     const std::uint64_t at = c.allocate(3).block;
     const block::Buffer content = block::Buffer::allocate(kBlockBytes);
@@ -111,10 +111,9 @@ TEST(BlockIo, MergesAdjacentWritesAndRetries) {
       return BlockIo::Write{block, {content.data(), kBlockBytes}, false, &failed};
     };
     EXPECT_EQ(c.io.write({write(at), write(at + 2)}), BlockIo::Durability::kNeedsFlush);
-    c.node.device.fail_writes(2);
     EXPECT_EQ(c.io.write({write(at + 1), write(at)}), BlockIo::Durability::kDurable);
     EXPECT_FALSE(failed);
-    c.node.device.fail_writes(3);
+    c.node.device.fail_writes(1);
     c.io.write({write(at)});
     EXPECT_TRUE(failed);
     EXPECT_EQ(c.io.consecutive_failures(), 1u);
@@ -125,9 +124,9 @@ TEST(BlockIo, AnEarlierFailedFlushFailsALaterOne) {
   with_components([](FileParts& c) {
     const std::uint64_t before = c.io.failed_flushes();
     c.node.device.fail_flushes(1);
-    EXPECT_FALSE(c.io.flush(before));
-    EXPECT_FALSE(c.io.flush(before));
-    EXPECT_TRUE(c.io.flush(c.io.failed_flushes()));
+    EXPECT_EQ(c.io.flush(before), BlockIo::Flush::kFailed);
+    EXPECT_EQ(c.io.flush(before), BlockIo::Flush::kWriteAgain);
+    EXPECT_EQ(c.io.flush(c.io.failed_flushes()), BlockIo::Flush::kDurable);
   });
 }
 

@@ -314,7 +314,7 @@ TEST_P(EachMode, AFailedAppendPublishesNoByteThatNobodyWrote) {
     auto f = n.create(kIno);
     n.write(f, 0, w.random_bytes(5000));
     ASSERT_TRUE(n.fsync(f));
-    n.device.fail_writes(3);
+    n.device.fail_writes(1);
     n.write(f, 5000, w.random_bytes(20'000));
     EXPECT_EQ(n.fsync(f).error(), Reason::kIo);
     EXPECT_EQ(f->rec().size, 5000u);
@@ -363,7 +363,7 @@ TEST_P(EachMode, EachOfTwoFlushesHearsOfAFailure) {
   on_node(w, [&](Node& n) {
     auto f = n.create(kIno);
     n.write(f, 0, w.random_bytes(20'000));
-    n.device.fail_writes(3);
+    n.device.fail_writes(1);
     std::vector<Result<void>> results;
     rt::Condition ended;
     for (int i = 0; i < 2; ++i)
@@ -611,7 +611,7 @@ TEST_P(EachMode, BackgroundErrorReachesTheNextFlushOnce) {
   on_node(w, [&](Node& n) {
     auto f = n.create(kIno);
     n.write(f, 0, Bytes(10'000, std::byte{1}));
-    n.device.fail_writes(3);
+    n.device.fail_writes(1);
     rt::sleep_for(5s);
     EXPECT_FALSE(n.io.is_dirty(*f));
     EXPECT_EQ(f->rec().size, 10'000u);

@@ -24,15 +24,16 @@ TEST_P(WriteBack, AFlushThatFailsForOneFileConcernsAll) {
         n.write(x, 0, data);
         n.write(y, 0, w.random_bytes(4000));
         rt::Group programs(w.runtime, "programs");
-        bool synced = false;
+        bool synced = false, other_failed = false;
         programs.spawn([&] { synced = n.fsync(x).has_value(); });
         programs.spawn([&] {
           rt::sleep_for(delay * 50us);
           n.device.fail_writes(1);
-          EXPECT_TRUE(n.fsync(y));  // at the second try
+          other_failed = !n.fsync(y);
         });
         programs.wait();
-        failed += !synced;
+        failed += other_failed;
+        EXPECT_EQ(synced, other_failed);  // unless its own write failed, it is written again
         w.disk.power_cut();
         if (synced) {
           EXPECT_EQ(w.published(large).read(0, 3 * kMiB), data);

@@ -50,7 +50,8 @@ TxnOutcome PacedKv::txn(const Txn& txn, Time deadline) {
 }
 
 std::size_t PacedKv::batch_bytes() const {
-  return std::max(kLeastBatchBytes, budget_.share_bytes(Work::kCommit) / 4);
+  return std::min<std::size_t>(ForwardingKv::batch_bytes(),
+                               std::max(kLeastBatchBytes, budget_.share_bytes(Work::kCommit) / 4));
 }
 
 }  // namespace etcfs::meta

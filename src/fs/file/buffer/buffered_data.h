@@ -98,6 +98,7 @@ struct WriteSet {
   std::uint64_t most_size = UINT64_MAX;  // an older set could not rewrite the block with the end
   bool whole = false;                    // it has taken all that was dirty
   bool truncates = false;                // a cut was pending when it was taken
+  bool write_again = false;              // it failed, but the device works again
   Time changed_since = Time::max();      // see BufferedData
   SegmentMap segments;
   std::map<std::uint64_t, NewSumBlock> sum_blocks;  // by the file block of slot 0

@@ -12,7 +12,7 @@ namespace {
 
 constexpr std::uint64_t kMaxRequestBlocks = 256;
 constexpr std::size_t kMaxRequestsInFlight = 32;
-constexpr unsigned kMaxWriteAttempts = 3;
+constexpr unsigned kMaxLostFlushes = 16;  // in a row; then the loss is reported
 constexpr Nanos kLeasePollInterval = 10ms;
 
 std::uint64_t end_block(const BlockIo::Write& write) {
@@ -105,7 +105,7 @@ bool BlockIo::write_request(std::span<const Write> adjacent, bool durable) {
   // After the lease, another node may have taken over the file. No other node uses new blocks.
   const bool needs_lease =
       std::ranges::any_of(adjacent, [](const Write& write) { return write.in_place; });
-  for (unsigned attempt = 1;;) {
+  for (;;) {
     while (needs_lease && host_.lease_expired() && !stream_.fenced())
       rt::sleep_for(kLeasePollInterval);
     const Time not_after = needs_lease ? host_.lease_end() : Time::max();
@@ -115,18 +115,24 @@ bool BlockIo::write_request(std::span<const Write> adjacent, bool durable) {
     if (written.error() == Reason::kTooLate) continue;  // the request was not submitted
     ETCFS_LOG_WARN("device write failed", log::field("block", first),
                    log::field("blocks", end_block(adjacent.back()) - first),
-                   log::field("try", attempt), log::field("reason", reason_name(written.error())));
-    if (attempt == kMaxWriteAttempts) return false;
-    rt::sleep_for(2ms * attempt++);
+                   log::field("reason", reason_name(written.error())));
+    return false;
   }
 }
 
-bool BlockIo::flush(std::uint64_t failed_flushes_before) {
-  const Result<void> flushed = device_.flush();
-  if (!flushed)
+BlockIo::Flush BlockIo::flush(std::uint64_t failed_flushes_before) {
+  if (const Result<void> flushed = device_.flush(); !flushed) {
     ETCFS_LOG_WARN("device flush failed; the affected writes will be repeated",
                    log::field("reason", reason_name(flushed.error())));
-  return flushed && failed_flushes() == failed_flushes_before;
+    return Flush::kFailed;
+  }
+  if (failed_flushes() == failed_flushes_before) {
+    lost_flushes_ = 0;
+    return Flush::kDurable;
+  }
+  // One outage counts once, however many rounds it has hit.
+  if (std::exchange(counted_failures_, failed_flushes()) != failed_flushes()) ++lost_flushes_;
+  return lost_flushes_ > kMaxLostFlushes ? Flush::kFailed : Flush::kWriteAgain;
 }
 
 }  // namespace etcfs::fs

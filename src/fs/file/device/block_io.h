@@ -1,5 +1,5 @@
 // BlockIo issues the device requests for live files: it merges adjacent writes, runs requests in
-// parallel, retries failed writes and makes them durable.
+// parallel and makes writes durable.
 #pragma once
 
 #include <boost/container/small_vector.hpp>
@@ -27,6 +27,7 @@ class BlockIo {
     bool* failed = nullptr;  // set if the write fails
   };
   enum class Durability { kDurable, kNeedsFlush };
+  enum class Flush { kDurable, kWriteAgain, kFailed };
 
   BlockIo(block::Space& space, block::GuardedDevice& device, const meta::CommitStream& stream,
           FileHost& host, LazyGroup& fibers)
@@ -48,8 +49,8 @@ class BlockIo {
                    std::function<void(std::size_t, block::ExtentGroup&)> on_data);
   Durability write(std::vector<Write> writes);  // they must not overlap
   // Returns whether the writes are durable that began when failed_flushes() had this value. Any
-  // failed flush since then may have lost them, even if this one succeeds.
-  bool flush(std::uint64_t failed_flushes_before);
+  // failed flush since then may have lost them, even if this one succeeds: kWriteAgain.
+  Flush flush(std::uint64_t failed_flushes_before);
 
  private:
   Result<void> read_request(Ino file, const Read& read);
@@ -60,7 +61,8 @@ class BlockIo {
   const meta::CommitStream& stream_;
   FileHost& host_;
   LazyGroup& fibers_;
-  unsigned consecutive_failures_ = 0;
+  unsigned consecutive_failures_ = 0, lost_flushes_ = 0;
+  std::uint64_t counted_failures_ = 0;
 };
 
 }  // namespace etcfs::fs

@@ -61,12 +61,15 @@ Result<void> WriteSetCommitter::commit(const InodeRef& inode, WriteSet& set, Nan
   if (incomplete || bounds.failed) data.receipts.defer(data.truncate.next_round());
   d_.extents.commit(*inode, {bounds.truncates, changes, bounds.new_size, min_times_age, set.round,
                              set.whole, only_moves(set.segments)});
-  if (bounds.failed) {
+  const bool reports_error = bounds.failed && !set.write_again;
+  if (bounds.failed) data.truncate.defer();
+  if (reports_error) {
     data.errors.record_device_error();
-    data.truncate.defer();
     ETCFS_LOG_WARN("write-back of a file to the device failed; retrying",
                    log::field("ino", inode->ino.v),
                    log::field("failures", data.errors.consecutive()));
+  } else if (bounds.failed) {
+    data.errors.record_rewrite();
   } else if (!set.segments.empty()) {
     data.errors.record_success();
   }
@@ -74,7 +77,7 @@ Result<void> WriteSetCommitter::commit(const InodeRef& inode, WriteSet& set, Nan
   if (set.whole) data.receipts.note_whole(set.round);
   d_.uncommitted.add(*inode, set, cut, bounds.new_size, kind);
   d_.buffer.end_write_set(inode, set);
-  if (bounds.failed) return Reason::kIo;
+  if (reports_error) return Reason::kIo;
   return incomplete ? Reason::kRetry : Result<void>();
 }
 

@@ -37,16 +37,23 @@ void Writeback::run_round(std::span<Job> jobs, WriteSetLimit per_file, bool data
   const std::uint64_t failed_flushes = d_.io.failed_flushes();
   const BlockIo::Durability durability = write(jobs, per_file);
   for (Job& job : jobs) job.turn.begin_commit();
-  if (durability == BlockIo::Durability::kNeedsFlush && !d_.io.flush(failed_flushes)) {
-    for (Job& job : jobs)
-      if (job.set) job.set->fail_all();
+  const BlockIo::Flush flushed = durability == BlockIo::Durability::kNeedsFlush
+                                     ? d_.io.flush(failed_flushes)
+                                     : BlockIo::Flush::kDurable;
+  for (Job& job : jobs) {
+    if (!job.set || flushed == BlockIo::Flush::kDurable) continue;
+    job.set->fail_all();
+    job.set->write_again = flushed == BlockIo::Flush::kWriteAgain;
   }
   std::size_t committed = 0;
   for (Job& job : jobs) {
     if (job.set) commit(job, data_only);
+    // The data of an earlier round is dirty again, and this one may have begun without it.
+    if (job.result && job.data->errors.rewrites() != job.rewrites) job.result = Reason::kRetry;
     job.turn.end();
     if (++committed % kCommitsPerYield == 0) rt::yield();
   }
+  if (flushed == BlockIo::Flush::kWriteAgain) ++rewrites_;
 }
 
 // While an earlier round gives a cluster its blocks, newer data in it would get yet other ones.
@@ -236,8 +243,12 @@ Result<void> Writeback::run_single(const InodeRef& inode, bool data_only) {
 }
 
 Result<void> Writeback::write_once(const InodeRef& inode) {
-  const Result<void> result = run_single(inode, false);
-  return must_retry(result) ? Result<void>() : result;
+  for (const DataUse data(inode);;) {
+    const std::uint64_t rewrites = data->errors.rewrites();
+    const Result<void> result = run_single(inode, false);
+    if (!must_retry(result)) return result;
+    if (data->errors.rewrites() == rewrites) return {};
+  }
 }
 
 // A concurrent truncate drops data from the round, and the older data must not survive in its

@@ -22,6 +22,7 @@ class Writeback {
     InodeRef inode;
     DataUse data;
     WritebackTurns::Round turn;
+    std::uint64_t rewrites = data->errors.rewrites();
     WriteSet* set = nullptr;
     bool cut_short = false;  // the limit on segments has left data behind
     Result<void> result;
@@ -53,6 +54,7 @@ class Writeback {
 
   WriteSetLimit round_limit() const;  // a round takes no further file beyond it
   std::uint64_t next_round() const { return next_round_; }
+  std::uint64_t rewrites() const { return rewrites_; }  // rounds whose data must be written again
   Result<void> health() const;  // kIo or kNoSpace after several such failures in a row
   bool will_overwrite(block::DeviceRange range) const;  // in place, with buffered data
 
@@ -74,7 +76,7 @@ class Writeback {
   const Deps d_;
   BlockPlacer placer_;
   std::set<std::uint64_t> running_rounds_;
-  std::uint64_t next_round_ = 1;
+  std::uint64_t next_round_ = 1, rewrites_ = 0;
   StepNo sums_removed_by_;  // no write in place may precede its commit
   rt::Condition round_ended_;
   unsigned space_failures_ = 0;  // consecutive

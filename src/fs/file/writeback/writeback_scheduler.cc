@@ -180,10 +180,14 @@ Result<void> WritebackScheduler::sync_all(std::optional<VolumeId> only) {
         files.push_back(inode);
     return files;
   };
-  const std::uint64_t round = d_.writeback.next_round();
   const rt::WaitScope wait_scope(rt::WaitCause::kWriteback);
-  const Result<void> first = sync_files(dirty(/*failed=*/false));
-  d_.writeback.wait_for_rounds_before(round);
+  Result<void> first;
+  for (bool again = true; again;) {
+    const std::uint64_t round = d_.writeback.next_round(), rewrites = d_.writeback.rewrites();
+    first = sync_files(dirty(/*failed=*/false));
+    d_.writeback.wait_for_rounds_before(round);
+    again = d_.writeback.rewrites() != rewrites;
+  }
   // The data of a failed round is dirty again, even if a later round of its file has succeeded.
   const Result<void> second = sync_files(dirty(/*failed=*/true));
   const bool retried = first || first.error() == Reason::kIo || first.error() == Reason::kNoSpace;

@@ -60,6 +60,7 @@ class WritebackErrors {
     constexpr Nanos kBaseDelay = 100ms, kMaxDelay = 10s;
     record(Reason::kIo, std::min(kBaseDelay * (1 << std::min(consecutive_ + 1, 7u)), kMaxDelay));
   }
+  void record_rewrite() { ++rewrites_; }  // data is dirty again, without an error
   void record_success() { consecutive_ = 0; }
   std::optional<Reason> take() { return std::exchange(unreported_, std::nullopt); }
 
@@ -67,11 +68,12 @@ class WritebackErrors {
   bool may_retry() const { return retry_at_ <= rt::now(); }
   std::uint32_t consecutive() const { return consecutive_; }
   std::uint64_t total() const { return total_; }
+  std::uint64_t rewrites() const { return rewrites_; }
 
  private:
   std::optional<Reason> unreported_;
   std::uint32_t consecutive_ = 0;
-  std::uint64_t total_ = 0;
+  std::uint64_t total_ = 0, rewrites_ = 0;
   Time retry_at_{};
 };
 

@@ -1,0 +1,220 @@
+// A node serves or gives way, and an outage of the device is a pause.
+#include "daemon/node.h"
+#include "meta/schema/barred_epoch.h"
+#include "sim/host/sim_host.h"
+#include "sim/scenarios/fixture.h"
+
+namespace etcfs::sim {
+namespace {
+
+using DevicePath = SimDevice::Path;
+
+// The defaults apply: a TTL of 3 s and a longest request of 30 s.
+void with_two_nodes(const std::function<void(Cluster&, Mount&, Mount&)>& script,
+                    bool in_place = false) {
+  scenario({.in_place = in_place, .rejoin = true, .operation_limit = 200s}, [&](Cluster& c) {
+    Mount& a = c.mount("a");
+    script(c, a, c.mount("b"));
+  });
+}
+
+bool was_ever_fenced(Mount& node) { return node.rejoins() > 0 || node.host().fenced(); }
+
+std::string reported_trouble(Cluster& c, const std::string& node) {
+  return meta::decode_beat(c.etcd().range({c.keys().beat(node)}, {})->kvs.at(0).value)->trouble;
+}
+
+// A write and an fsync in the background.
+class SyncedWrite {
+ public:
+  SyncedWrite(Mount& node, const std::string& path, const std::string& data) {
+    const File file = node.open(path, O_RDWR | O_CREAT);
+    EXPECT_EQ(node.write(file, 0, data), 0);
+    node.spawn([this, &node, file] { error_.set(node.fsync(file)); });
+  }
+  int error() { return error_.get(); }
+
+ private:
+  rt::Future<int> error_;
+};
+
+TEST(Health, NodeWithABadLinkIsFencedWithinThreeTtls) {
+  const std::vector<std::pair<SimKvOptions, std::string>> links{
+      {{.reply_delay = 2500ms}, "etcd-slow"},
+      {{.reply_delay = 4s}, "etcd-slow"},
+      {{.request_delay = 1200ms, .reply_delay = 1200ms}, "etcd-slow"},
+      {{.largest_request = 1400}, "etcd-stalled"},
+      {{.watches_stall = true}, "etcd-stalled"}};
+  for (const auto& link : links)
+    with_two_nodes([&](Cluster& c, Mount& a, Mount& b) {
+      a.put("f", "data");
+      ASSERT_EQ(a.syncfs(), 0);
+      a.kv().set_options(link.first);
+      ASSERT_EQ(a.symlink(std::string(3000, 'x'), "large"), 0);
+      const Time start = rt::now();
+      while (!was_ever_fenced(a) && rt::now() < start + 20s) rt::sleep_for(1ms);
+      EXPECT_LE(rt::now() - start, 9s);
+      EXPECT_EQ(reported_trouble(c, "a"), link.second);
+      a.kv().set_options({});
+      a.await_rejoin(1);
+      EXPECT_EQ(b.readlink("large").size(), 3000U);
+      EXPECT_FALSE(was_ever_fenced(b));
+    });
+}
+
+TEST(Health, CommonTroubleWithEtcdFencesNobody) {
+  for (const SimKvOptions& link :
+       {SimKvOptions{.reply_delay = 2500ms}, {.largest_request = 1400}, {.watches_stall = true}})
+    with_two_nodes([&](Cluster&, Mount& a, Mount& idle) {
+      a.put("f", "data");
+      for (Mount* node : {&a, &idle}) node->kv().set_options(link);
+      ASSERT_EQ(a.symlink(std::string(3000, 'x'), "large"), 0);
+      rt::sleep_for(60s);
+      for (Mount* node : {&a, &idle}) node->kv().set_options({});
+      EXPECT_EQ(a.syncfs(), 0);
+      rt::sleep_for(10s);
+      EXPECT_FALSE(was_ever_fenced(a) || was_ever_fenced(idle));
+    });
+}
+
+TEST(Health, NarrowLinkCommitsInSmallBatches) {
+  with_two_nodes([](Cluster&, Mount& a, Mount&) {
+    a.kv().set_options({.largest_request = 50 * kKiB});
+    for (int i = 0; i < 100; i++)
+      ASSERT_EQ(a.symlink(std::string(4000, 'x'), std::to_string(i)), 0);
+    EXPECT_EQ(a.syncfs(), 0);
+    EXPECT_FALSE(was_ever_fenced(a));
+  });
+}
+
+TEST(Health, OutageOfThePathsIsAPause) {
+  for (const bool in_place : {false, true})
+    for (const DevicePath path : {DevicePath::kFailing, DevicePath::kQueueing})
+      with_two_nodes(
+          [&](Cluster& c, Mount& a, Mount& b) {
+            ASSERT_EQ(SyncedWrite(a, "f", std::string(8192, 'o')).error(), 0);
+            a.device().set_path(path);
+            SyncedWrite write(a, "f", std::string(8192, 'n'));
+            rt::sleep_for(28s);
+            EXPECT_EQ(reported_trouble(c, "a"),
+                      path == DevicePath::kFailing ? "device-failing" : "device-hanging");
+            a.device().set_path(DevicePath::kWorking);
+            EXPECT_EQ(write.error(), 0);
+            rt::sleep_for(10s);
+            EXPECT_EQ(reported_trouble(c, "a"), "");
+            EXPECT_EQ(b.get("f"), std::string(8192, 'n'));
+            EXPECT_FALSE(was_ever_fenced(a));
+          },
+          in_place);
+}
+
+TEST(Health, NodeWithoutItsDeviceGivesWayAndKeepsItsData) {
+  for (const DevicePath path : {DevicePath::kFailing, DevicePath::kQueueing})
+    with_two_nodes([&](Cluster&, Mount& a, Mount& b) {
+      a.device().set_path(path);
+      SyncedWrite write(a, "f", "data");
+      rt::sleep_for(35s);
+      EXPECT_TRUE(a.host().fenced());
+      a.device().set_path(DevicePath::kWorking);
+      EXPECT_EQ(write.error(), 0);
+      EXPECT_EQ(b.get("f"), "data");
+    });
+}
+
+TEST(Health, CommonOutageOfTheDeviceFencesNobody) {
+  const std::vector<std::pair<std::function<void(SimDevice&)>, int>> outages{
+      {[](SimDevice& device) { device.set_path(DevicePath::kQueueing); }, 0},
+      {[](SimDevice& device) { device.set_path(DevicePath::kFailing); }, EIO},
+      {[](SimDevice& device) { device.set_options({.write_errors = 10'000}); }, EIO}};
+  for (const auto& outage : outages)
+    with_two_nodes([&](Cluster&, Mount& a, Mount& idle) {
+      for (Mount* node : {&a, &idle}) outage.first(node->device());
+      SyncedWrite write(a, "f", "data");
+      rt::sleep_for(90s);
+      for (Mount* node : {&idle, &a}) {  // each host finds its paths in its own time
+        node->device().set_path(DevicePath::kWorking);
+        node->device().set_options({});
+        rt::sleep_for(20s);
+      }
+      EXPECT_EQ(write.error(), outage.second);
+      EXPECT_EQ(idle.get("f"), "data");
+      EXPECT_FALSE(was_ever_fenced(a) || was_ever_fenced(idle));
+    });
+}
+
+TEST(Health, BadBlockFencesNobodyAndDelaysOnlyItsFirstRead) {
+  for (const Reason error : {Reason::kMedia, Reason::kIo})
+    with_two_nodes([&](Cluster& c, Mount& a, Mount& b) {
+      c.disk().on_write([&](const std::string&, std::uint64_t block, std::uint64_t) {
+        if (block != 0) a.device().make_unreadable(block, error);
+      });
+      ASSERT_EQ(SyncedWrite(b, "f", std::string(100'000, 'x')).error(), 0);
+      c.disk().on_write({});
+      std::string data;
+      for (const Nanos wait : {error == Reason::kMedia ? 0s : 30s, 0s}) {
+        const Time start = rt::now();
+        EXPECT_EQ(a.try_get("f", data), EIO);
+        EXPECT_GE(rt::now() - start, wait);
+        EXPECT_LE(rt::now() - start, wait + 3s);
+      }
+      rt::sleep_for(40s);
+      EXPECT_FALSE(was_ever_fenced(a));
+    });
+}
+
+TEST(Health, WritesThatAFailedFlushHasLostAreWrittenAgain) {
+  for (const bool in_place : {false, true})
+    with_two_nodes(
+        [](Cluster& c, Mount& a, Mount& b) {
+          ASSERT_EQ(SyncedWrite(a, "f", std::string(3 * kMiB, 'o')).error(), 0);
+          a.device().set_options({.failed_flush_loses = true});
+          a.device().fail_flushes(5);
+          EXPECT_EQ(SyncedWrite(a, "f", std::string(3 * kMiB, 'n')).error(), 0);
+          EXPECT_EQ(a.device().failed_flushes(), 5U);
+          c.disk().power_cut();
+          EXPECT_TRUE(b.get("f") == std::string(3 * kMiB, 'n'));
+        },
+        in_place);
+}
+
+TEST(Health, OverwriteIsNotRepeatedWithoutALease) {
+  with_two_nodes(
+      [](Cluster& c, Mount& a, Mount&) {
+        ASSERT_EQ(SyncedWrite(a, "f", std::string(4096, 'o')).error(), 0);
+        a.device().set_path(DevicePath::kFailing);
+        SyncedWrite write(a, "f", std::string(4096, 'n'));
+        rt::sleep_for(1s);
+        a.kv().set_partitioned(true);
+        rt::sleep_for(5s);
+        c.disk().on_write([](const std::string& node, auto, auto) { EXPECT_NE(node, "a"); });
+        a.device().set_path(DevicePath::kWorking);
+        rt::sleep_for(5s);
+        c.disk().on_write({});
+        a.kv().set_partitioned(false);
+        EXPECT_EQ(write.error(), 0);
+      },
+      /*in_place=*/true);
+}
+
+// As if `etcfsctl fence` had died after its bar.
+TEST(Health, BarredEpochEndsOnlyAfterItsLease) {
+  for (const bool alone : {false, true})
+    with_two_nodes([&](Cluster& c, Mount& a, Mount& b) {
+      if (alone) c.require(b.unmount(), "unmount");
+      a.put("f", "data");
+      const Time lease = a.node().proven_until();
+      const meta::PutOp bar{c.keys().epoch("a"), meta::encode_epoch(a.node().epoch(), true)};
+      ASSERT_TRUE(c.etcd().txn({.success = {bar}}).done());
+      c.check_image();
+      rt::sleep_until(lease);
+      EXPECT_FALSE(was_ever_fenced(a));
+      a.kv().set_partitioned(!alone);
+      rt::sleep_for(2s);
+      EXPECT_TRUE(was_ever_fenced(a));
+      a.kv().set_partitioned(false);
+      EXPECT_EQ(a.get("f"), "data");
+    });
+}
+
+}  // namespace
+}  // namespace etcfs::sim

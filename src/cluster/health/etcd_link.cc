@@ -1,0 +1,74 @@
+#include "cluster/health/etcd_link.h"
+
+#include <algorithm>
+
+#include "meta/budget/paced_kv.h"
+#include "rt/rt.h"
+
+namespace etcfs::cluster {
+namespace {
+
+constexpr std::size_t kProbeBytes = 32 * kKiB;
+constexpr std::size_t kProbeReads = 100;  // of two heartbeats each
+constexpr Nanos kSmallBatchTime = 30s;
+
+bool got_no_reply(Reason reason) {
+  return reason == Reason::kTimeout || reason == Reason::kUnavailable || reason == Reason::kUnknown;
+}
+
+}  // namespace
+
+class EtcdLink::Pending {
+ public:
+  explicit Pending(EtcdLink& link) : all_(link.pending_), own_(all_.insert(rt::now())) {}
+  ~Pending() { all_.erase(own_); }
+  Pending(const Pending&) = delete;
+  Pending& operator=(const Pending&) = delete;
+
+ private:
+  std::multiset<Time>& all_;
+  const std::multiset<Time>::iterator own_;
+};
+
+Result<meta::RangeReply> EtcdLink::range(const meta::RangeOp& op, Revision at, Time deadline) {
+  const Pending pending(*this);
+  Result<meta::RangeReply> reply = ForwardingKv::range(op, at, deadline);
+  if (!reply && got_no_reply(reply.error())) unanswered_ = true;
+  return reply;
+}
+
+meta::TxnOutcome EtcdLink::txn(const meta::Txn& txn, Time deadline) {
+  const Pending pending(*this);
+  meta::TxnOutcome outcome = ForwardingKv::txn(txn, deadline);
+  if (outcome.done() || !got_no_reply(outcome.reason)) return outcome;
+  unanswered_ = true;
+  if (meta::stored_bytes(txn) > kProbeBytes) small_batches_until_ = rt::now() + kSmallBatchTime;
+  return outcome;
+}
+
+std::size_t EtcdLink::batch_bytes() const {
+  const bool small = small_batches_until_ != Time{} && rt::now() < small_batches_until_;
+  return small ? kProbeBytes : ForwardingKv::batch_bytes();
+}
+
+bool EtcdLink::needs_probe() const {
+  return unanswered_ || symptom_ || (!pending_.empty() && rt::now() - *pending_.begin() > ttl_ / 2);
+}
+
+void EtcdLink::probe() {
+  const std::string heartbeats = keys_.all("beat");
+  meta::Txn read;
+  read.compares.push_back({.target = meta::Compare::Target::kValue,
+                           .key = keys_.super(),
+                           .value = std::string(kProbeBytes, 'x')});
+  read.failure.assign(kProbeReads, meta::RangeOp{heartbeats, meta::prefix_end(heartbeats), 2});
+  unanswered_ = false;
+  const Time sent = rt::now();
+  const meta::TxnOutcome outcome = ForwardingKv::txn(read, sent + longest_round_trip(ttl_));
+  if (outcome.done() || !got_no_reply(outcome.reason))
+    symptom_ = {};
+  else
+    symptom_ = {Trouble::kEtcdStalled, std::min(symptom_.since, sent)};
+}
+
+}  // namespace etcfs::cluster

@@ -1,0 +1,149 @@
+#include "cluster/health/node_health.h"
+
+#include <algorithm>
+#include <utility>
+
+#include "base/log.h"
+#include "base/metrics.h"
+
+namespace etcfs::cluster {
+namespace {
+
+constexpr Nanos kTwoPeerHeartbeats = 1200ms;
+constexpr Nanos kShortestDeviceTrouble = 2s;  // a busy device can take so long for a flush
+
+void set_trouble_gauges(Trouble trouble) {
+  using metrics::Gauge;
+  metrics::set(Gauge::kUnhealthyEtcdSlow, trouble == Trouble::kEtcdSlow);
+  metrics::set(Gauge::kUnhealthyEtcdStalled, trouble == Trouble::kEtcdStalled);
+  metrics::set(Gauge::kUnhealthyDeviceFailing, trouble == Trouble::kDeviceFailing);
+  metrics::set(Gauge::kUnhealthyDeviceHanging, trouble == Trouble::kDeviceHanging);
+}
+
+}  // namespace
+
+NodeHealth::NodeHealth(const Options& options)
+    : options_(options),
+      etcd_{.sensor = options.etcd, .prefix = "etcd-"},
+      device_{.sensor = options.device, .prefix = "device-"} {}
+
+// Until here, the gauges show why the previous epoch of this mount has ended.
+void NodeHealth::start() {
+  answered_ = rt::now();
+  set_trouble_gauges(Trouble::kNone);
+}
+
+// A probe of etcd follows a timely reply, so that an outage does not make it fail.
+void NodeHealth::note_reply(Time sent, rt::Group& fibers) {
+  if (rt::now() - sent > longest_round_trip(options_.ttl)) return;
+  if (etcd_is_slow()) unwatched_since_ = Time::max();  // the watch needs time to reconnect
+  answered_ = std::max(answered_, sent);
+  probe_if_due(etcd_, fibers);
+  probe_if_due(device_, fibers);
+}
+
+void NodeHealth::probe_if_due(Dependency& dependency, rt::Group& fibers) {
+  if (!dependency.sensor || dependency.probing) return;
+  if (!std::exchange(dependency.probe_requested, false) && !dependency.sensor->needs_probe())
+    return;
+  dependency.probing = true;
+  fibers.spawn([&dependency] {
+    dependency.sensor->probe();
+    dependency.probing = false;
+  });
+}
+
+void NodeHealth::note_heartbeat(Revision stored) {
+  if (stored > watched_) unwatched_since_ = std::min(unwatched_since_, rt::now());
+}
+
+void NodeHealth::note_watched(Revision revision) {
+  watched_ = std::max(watched_, revision);
+  unwatched_since_ = Time::max();
+}
+
+void NodeHealth::note_peer_heartbeat(std::string_view trouble) {
+  if (trouble == trouble_name(Trouble::kEtcdSlow)) return;  // says nothing about the rest
+  const Time now = rt::now();
+  for (Dependency* dependency : {&etcd_, &device_}) {
+    if (trouble.starts_with(dependency->prefix)) {
+      dependency->probe_requested = true;
+      continue;
+    }
+    if (dependency->worked_at < now - 2 * peer_window()) dependency->works_since = now;
+    dependency->worked_at = now;
+  }
+}
+
+// If nobody fences this node meanwhile, it resumes.
+void NodeHealth::note_fence_request() { silent_until_ = rt::now() + 2 * options_.ttl + 1s; }
+
+void NodeHealth::publish() {
+  const Trouble now = trouble();
+  if (std::exchange(published_, now) != now) {
+    set_trouble_gauges(now);
+    if (now == Trouble::kNone)
+      ETCFS_LOG_INFO("this node is healthy again");
+    else
+      ETCFS_LOG_WARN("this node is unhealthy; see docs/runbooks/unhealthy-node.md",
+                     log::field("cause", trouble_name(now)));
+  }
+  const bool giving_way = now != Trouble::kNone && gives_way();
+  if (!std::exchange(gave_way_, giving_way) && giving_way)
+    ETCFS_LOG_WARN("this node sends no heartbeats, so that a healthy node can fence it",
+                   log::field("cause", trouble_name(now)));
+}
+
+bool NodeHealth::etcd_is_slow() const { return answered_ < rt::now() - options_.ttl * 13 / 20; }
+
+Symptom NodeHealth::watch_symptom() const {
+  if (unwatched_since_ > rt::now() - options_.ttl / 2) return {};
+  return {Trouble::kEtcdStalled, unwatched_since_ + options_.ttl / 2};
+}
+
+Symptom NodeHealth::etcd_symptom() const {
+  return std::ranges::min(etcd_.symptom(), watch_symptom(), {}, &Symptom::since);
+}
+
+bool NodeHealth::healthy() const {
+  return !etcd_is_slow() && !etcd_symptom() && !device_.symptom();
+}
+
+Trouble NodeHealth::trouble() const {
+  if (etcd_is_slow()) return Trouble::kEtcdSlow;
+  const Symptom device = device_.symptom();
+  if (device.since <= rt::now() - std::min(kShortestDeviceTrouble, options_.longest_request / 4))
+    return device.trouble;
+  return etcd_symptom().trouble;
+}
+
+bool NodeHealth::shares(std::string_view peer_trouble) const {
+  return (peer_trouble.starts_with(etcd_.prefix) && etcd_symptom()) ||
+         (peer_trouble.starts_with(device_.prefix) && device_.symptom());
+}
+
+Nanos NodeHealth::peer_window() const { return std::max(options_.ttl / 2, kTwoPeerHeartbeats); }
+
+// After a common outage, each node has the whole duration to follow the first that recovers.
+bool NodeHealth::suffers_alone(const Dependency& dependency, Symptom symptom,
+                               Nanos duration) const {
+  const Time now = rt::now();
+  return dependency.worked_at >= now - peer_window() &&
+         std::max(symptom.since, dependency.works_since) <= now - duration;
+}
+
+bool NodeHealth::has_lost_device() const {
+  const Symptom symptom = device_.symptom();
+  return symptom.since <= rt::now() - options_.longest_request &&
+         suffers_alone(device_, symptom, Nanos{});
+}
+
+// Without timely replies, a node cannot know how its peers are. It need not, because only a node
+// that gets such replies fences another.
+bool NodeHealth::gives_way() const {
+  return rt::now() < silent_until_ || answered_ < rt::now() - options_.ttl ||
+         suffers_alone(etcd_, etcd_symptom(), options_.ttl) ||
+         suffers_alone(device_, device_.symptom(), options_.longest_request);
+}
+
+}  // namespace etcfs::cluster
