@@ -14,23 +14,67 @@ constexpr std::size_t kPartBytes = 5000, kParts = 3, kRecordBytes = 16;
 
 void pause_up_to(Nanos limit) { rt::sleep_for(Nanos(random_below(limit.count()))); }
 
+// Returns whether the daemon has stopped the process.
+bool run_process(Mount& node, SimProcesses::Pid parent, const std::function<void()>& work) {
+  const SimProcesses::Pid pid = node.processes().fork(parent);
+  node.as_process(pid, work);
+  node.processes().exit(pid);
+  return node.processes().is_stopped(pid);
+}
+
 // The programs of the shared workload. Each ignores the errors of its later calls.
 class Programs {
  public:
   explicit Programs(Cluster& cluster) : cluster_(cluster) {}
 
-  // Takes the lock file, and appends to another file for a while.
+  // A server opens the lock file. Its worker locks it, and appends to another file for a while.
   void serve_as_master(Mount& node, const std::string& service, fs::LockRequest::Kind kind) {
+    const SimProcesses::Pid server = node.processes().fork();
     File lock;
-    if (node.try_open(service + ".lock", O_RDWR | O_CREAT, lock) != 0) return;
+    node.as_process(server,
+                    [&] { (void)node.try_open(service + ".lock", O_RDWR | O_CREAT, lock); });
     const std::uint64_t owner = ++serial_;
     const fs::LockRequest request{
         .kind = kind, .type = fs::LockRequest::Type::kWrite, .owner = owner};
-    if (node.lock(lock, request, /*wait=*/random_below(2) == 0) == 0) {
-      masters_[service] = owner;
-      node.as_holder(lock, [&] { append_records(node, service, owner); });
-    }
-    (void)node.try_close(lock, owner);
+    if (lock.handle != 0)
+      run_process(node, server, [&] {
+        if (node.lock(lock, request, /*wait=*/random_below(2) == 0) == 0) {
+          masters_[service] = owner;
+          append_records(node, service, owner);
+        }
+        (void)node.try_close(lock, owner);
+      });
+    if (kind == fs::LockRequest::Kind::kPosix && node.processes().is_stopped(server))
+      cluster_.fail("stopped the parent of a POSIX lock's owner");
+    node.processes().exit(server);
+  }
+
+  // Holds a lock that no other node wants, and writes a log that only disturb() touches.
+  void serve_as_primary(Mount& node, const std::string& directory, const bool& running) {
+    File lock, log;
+    const fs::LockRequest request{.type = fs::LockRequest::Type::kWrite, .owner = ++serial_};
+    // A rejoin that starts over may take its own changes for those of another node.
+    const auto failed_joins = [&] { return node.joins() - node.rejoins(); };
+    const bool ready = node.try_open(directory + "/log", O_RDWR | O_TRUNC, log) == 0 &&
+                       node.try_open(directory + "/lock", O_RDWR, lock) == 0 &&
+                       node.lock(lock, request) == 0 && node.write(log, 0, "start") == 0 &&
+                       node.fsync(log) == 0;
+    const std::size_t failed_before = failed_joins();
+    int error = 0;
+    for (std::uint64_t at = 0; ready && running && error == 0; at++, pause_up_to(400ms))
+      error = node.write(log, at, "x");
+    if (error == EINTR && failed_joins() == failed_before && !disturbed_.contains(directory))
+      cluster_.fail("stopped the primary of " + directory + " without a cause");
+    if (error != 0 && error != EINTR)
+      cluster_.fail("the primary of " + directory + " keeps its lock, but cannot write");
+    for (const File& file : {log, lock})
+      if (file.handle != 0) (void)node.try_close(file, request.owner);
+  }
+
+  void disturb(Mount& node, const std::string& directory) {
+    disturbed_.insert(directory);
+    File log;
+    if (node.try_open(directory + "/log", O_RDWR | O_TRUNC, log) == 0) (void)node.try_close(log);
   }
 
   void replace_file(Mount& node, const std::string& directory, const std::string& own) {
@@ -105,10 +149,14 @@ class Programs {
     if (node.try_get(service + ".journal", old) != 0) return;
     if (node.try_open(service + ".journal", O_RDWR, journal) != 0) return;
     std::uint64_t at = old.size();
+    bool written = false;
     for (std::uint64_t n = 1 + random_below(25); n > 0; n--, at += kRecordBytes) {
       const bool superseded = masters_[service] != owner;
       const std::string record = fmt::format("{:016}", ++serial_);
-      const bool written = node.write(journal, at, record) == 0;
+      const int error = node.write(journal, at, record);
+      if (written && error == EIO)
+        cluster_.fail(service + "'s master keeps its lock, but cannot write");
+      written = error == 0;
       if (written && superseded) cluster_.fail("two masters write to " + service);
       if (written && random_below(3) == 0 && node.fsync(journal) == 0)
         synced_[{service, at}] = record;
@@ -122,6 +170,7 @@ class Programs {
   std::map<std::string, std::uint64_t> masters_;
   std::map<std::pair<std::string, std::uint64_t>, std::string> synced_;
   std::vector<std::string> trees_;
+  std::set<std::string> disturbed_;
 };
 
 class Fences {
@@ -165,6 +214,25 @@ class Fences {
     });
   }
 
+  // Most runs are identified processes. They have no lock, so nothing may stop them.
+  void repeat_on(Mount& node, const std::function<void()>& body) {
+    repeat(1s, [this, &node, body] {
+      if (random_below(4) == 0) return body();
+      if (run_process(node, 0, body)) cluster_.fail("stopped a process that has no lock");
+    });
+  }
+
+  void start_primary(Mount& node, const std::string& directory) {
+    cluster_.require(node.mkdir(directory), "mkdir");
+    for (const char* file : {"/lock", "/log"}) node.put(directory + file, "");
+    cluster_.require(node.syncfs(), "syncfs");
+    repeat(1s, [=, this, &node] {
+      run_process(node, 0, [&] { programs_.serve_as_primary(node, directory, running_); });
+    });
+    if (random_below(3) == 0)
+      repeat(6s, [=, this] { programs_.disturb(*nodes_[random_below(nodes_.size())], directory); });
+  }
+
   void start_private(Mount& node, const std::string& own) {
     // No other node may have had these files, not even as part of a wider lock.
     cluster_.require(node.mkdir(own + "/top"), "mkdir");
@@ -180,14 +248,15 @@ class Fences {
 
   void start_shared(Mount& node, const std::string& own) {
     using Kind = fs::LockRequest::Kind;
+    start_primary(node, "primary-" + own);
     if (random_below(2) == 0) {
       repeat(3s, [this, &node] { programs_.serve_as_master(node, "0/x", Kind::kFlock); });
       repeat(3s, [this, &node] { programs_.serve_as_master(node, "y", Kind::kPosix); });
     }
     const auto any_directory = [this] { return std::to_string(random_below(nodes_.size())); };
-    repeat(1s, [=, this, &node] { programs_.replace_file(node, any_directory(), own); });
-    repeat(1s, [=, this, &node] { programs_.rewrite_file(node, own + "/rewritten"); });
-    repeat(1s, [=, this, &node] { programs_.publish_directory(node, any_directory()); });
+    repeat_on(node, [=, this, &node] { programs_.replace_file(node, any_directory(), own); });
+    repeat_on(node, [=, this, &node] { programs_.rewrite_file(node, own + "/rewritten"); });
+    repeat_on(node, [=, this, &node] { programs_.publish_directory(node, any_directory()); });
     repeat(1s, [=, this, &node] {
       programs_.check_complete(node, any_directory() + "/config");
       programs_.check_unmixed(node, any_directory() + "/rewritten");

@@ -36,7 +36,12 @@ Mount::Mount(Cluster& cluster, std::string name)
 
 void Mount::begin_process() {
   const ClusterOptions& options = cluster_.options();
-  host_->begin_process({.journal = options.journal, .configure = options.configure});
+  const auto configure = [this, more = options.configure](daemon::NodeConfig& config) {
+    joins_++;
+    config.fs.processes = &processes_;
+    if (more) more(config);
+  };
+  host_->begin_process({.journal = options.journal, .configure = configure});
 }
 
 Mount::~Mount() { crash(); }
@@ -53,12 +58,14 @@ int Mount::call(const std::string& what, const std::function<Status()>& body) {
   rt::Future<Status> done;
   const auto holder = holders_.find(rt::Runtime::current().self());
   const fs::Handle lock = holder == holders_.end() || what == "close" ? 0 : holder->second;
+  const SimProcesses::Pid pid = what == "close" ? 0 : current_process();
   const auto attempt = [&] {
-    const fs::RequestContext context;
+    fs::RequestContext context;
+    context.set_caller(pid);
     return body();
   };
   const auto request = [&] {
-    const Status result = serve(attempt, lock);
+    const Status result = serve(attempt, lock, pid);
     if (cluster_.options().journal) host_->memory().commit();
     in_flight_.erase(number);
     done.set(result);
@@ -88,11 +95,11 @@ int Mount::start() {
 }
 
 // As the FUSE session does.
-Status Mount::serve(const std::function<Status()>& body, fs::Handle lock) {
+Status Mount::serve(const std::function<Status()>& body, fs::Handle lock, SimProcesses::Pid pid) {
   if (!cluster_.options().rejoin) return body();
   for (;; rt::yield()) {
     changed_.wait([this] { return !paused_; });
-    if (lost_locks_.contains(lock)) return Reason::kInterrupted;
+    if (lost_locks_.contains(lock) || processes_.is_stopped(pid)) return Reason::kInterrupted;
     serving_++;
     const Status result = body();
     serving_--;
@@ -105,8 +112,10 @@ Status Mount::serve(const std::function<Status()>& body, fs::Handle lock) {
 void Mount::rejoin() {
   changed_.wait([this] { return serving_ == 0; });
   host_->rejoin();
-  for (const fs::LockedHandle& lock : fs().lost_locks()) lost_locks_.insert(lock.handle);
-  fs().note_stopped({});
+  fs().stop_holders([this](const std::vector<fs::LockedHandle>& locks) {
+    for (const fs::LockedHandle& lock : locks) lost_locks_.insert(lock.handle);
+    return processes_.stop(locks);
+  });
   rejoins_++;
   if (node().fenced()) return rejoin();
   paused_ = false;
@@ -126,6 +135,18 @@ void Mount::as_holder(const File& lock, const std::function<void()>& work) {
   holders_[process] = lock.handle;
   work();
   holders_.erase(process);
+}
+
+void Mount::as_process(SimProcesses::Pid pid, const std::function<void()>& work) {
+  rt::Fiber* const fiber = rt::Runtime::current().self();
+  const SimProcesses::Pid outer = std::exchange(pids_[fiber], pid);
+  work();
+  pids_[fiber] = outer;
+}
+
+SimProcesses::Pid Mount::current_process() const {
+  const auto found = pids_.find(rt::Runtime::current().self());
+  return found == pids_.end() ? 0 : found->second;
 }
 
 int Mount::unmount() {
@@ -289,6 +310,7 @@ int Mount::try_open(const std::string& path, int flags, File& file) {
     ETCFS_TRY(const Ino ino, resolve(path));
     ETCFS_TRY(const fs::OpenReply opened, fs().open(caller_, ino, flags));
     file = {ino, opened.handle, opened.direct_io || (flags & O_DIRECT) != 0};
+    processes_.note_open(fs::RequestContext::current()->caller(), opened.handle);
     return {};
   });
 }
@@ -305,7 +327,9 @@ int Mount::try_close(const File& file, std::uint64_t lock_owner) {
 }
 
 int Mount::lock(const File& file, const fs::LockRequest& request, bool wait) {
-  return call("lock", [&] { return fs().setlk(caller_, file.ino, file.handle, request, wait); });
+  fs::LockRequest own = request;
+  if (own.pid == 0) own.pid = current_process();
+  return call("lock", [&] { return fs().setlk(caller_, file.ino, file.handle, own, wait); });
 }
 
 int Mount::try_get(const std::string& path, std::string& data) {

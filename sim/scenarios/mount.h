@@ -18,6 +18,7 @@
 #include "fs/types.h"
 #include "meta/schema/control.h"
 #include "rt/rt.h"
+#include "sim/scenarios/sim_processes.h"
 
 namespace etcfs::daemon {
 class Node;
@@ -107,7 +108,12 @@ class Mount {
   // Runs `work` as a process that the daemon kills if `lock` loses its lock: its calls then fail
   // with EINTR, except for closes.
   void as_holder(const File& lock, const std::function<void()>& work);
-  const fs::RejoinLosses& losses() const;  // of the last rejoin
+  // Runs `work` as one of processes(), with the same effect once that is stopped. All other calls
+  // come from an unidentified process.
+  void as_process(SimProcesses::Pid pid, const std::function<void()>& work);
+  SimProcesses& processes() { return processes_; }
+  std::size_t joins() const { return joins_; }  // attempts, including the first start
+  const fs::RejoinLosses& losses() const;       // of the last rejoin
   void freeze(Nanos duration);
 
   // Runs `body` in a fiber of the node, and ends the scenario if it exceeds the time limit.
@@ -121,7 +127,9 @@ class Mount {
   std::size_t operations() const { return operations_; }
 
  private:
-  Result<void> serve(const std::function<Result<void>()>& body, fs::Handle lock);
+  Result<void> serve(const std::function<Result<void>()>& body, fs::Handle lock,
+                     SimProcesses::Pid pid);
+  SimProcesses::Pid current_process() const;
   void begin_process();
   void rejoin();
   void must(const std::string& what, const std::function<Result<void>()>& body);
@@ -130,6 +138,8 @@ class Mount {
 
   Cluster& cluster_;
   const std::string name_;
+  SimProcesses processes_;
+  std::map<rt::Fiber*, SimProcesses::Pid> pids_;
   const std::unique_ptr<SimHost> host_;
   Nanos operation_limit_;
   fs::Caller caller_;
@@ -138,7 +148,7 @@ class Mount {
 
   std::uint64_t requests_ = 0;
   bool paused_ = false, restarting_ = false;
-  std::size_t serving_ = 0, rejoins_ = 0;
+  std::size_t serving_ = 0, rejoins_ = 0, joins_ = 0;
   rt::Condition changed_;
   std::map<std::size_t, std::function<void()>> in_flight_;
   std::set<fs::Handle> lost_locks_;

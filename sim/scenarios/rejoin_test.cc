@@ -1,12 +1,13 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
+#include "base/metrics.h"
 #include "daemon/node.h"
 #include "fs/durability/loss_ledger.h"
 #include "fs/filesystem.h"
 #include "sim/fakes/sim_device.h"
 #include "sim/fakes/sim_kv.h"
-#include "sim/scenarios/fixture.h"
+#include "sim/scenarios/forward_fixture.h"
 
 namespace etcfs::sim {
 namespace {
@@ -15,6 +16,10 @@ using fs::LockRequest;
 constexpr LockRequest kExclusive{.type = LockRequest::Type::kWrite, .owner = 1};
 constexpr LockRequest kShared{.type = LockRequest::Type::kRead, .owner = 1};
 constexpr LockRequest kUnlock{.owner = 1};
+constexpr LockRequest kWholeFlock{
+    .kind = LockRequest::Kind::kFlock, .type = LockRequest::Type::kWrite, .owner = 1};
+using Pid = SimProcesses::Pid;
+using Pids = std::set<Pid>;
 
 // Node A has synced the files "d/lock" and "d/data", and B has not used them.
 struct Pair {
@@ -48,6 +53,38 @@ struct Pair {
   }
   bool b_is_locked_out() { return b.lock(b.open("d/lock", O_RDWR), kExclusive) == EWOULDBLOCK; }
   void compact() { EXPECT_TRUE(b.kv().compact(cluster.etcd().revision(), rt::now() + 5s)); }
+
+  // For processes of A. Each call happens at a time of its own.
+  Pid fork(Pid parent = 0) { return a.processes().fork(parent); }
+  void as(Pid pid, const std::function<int()>& call) {
+    a.as_process(pid, [&] { EXPECT_EQ(call(), 0); });
+    rt::sleep_for(1ms);
+  }
+  File open_as(Pid pid, const std::string& path) {
+    File file;
+    as(pid, [&] { return a.try_open(path, O_RDWR, file); });
+    return file;
+  }
+  File lock_as(Pid pid, const std::string& path, const LockRequest& request = kExclusive) {
+    const File file = open_as(pid, path);
+    as(pid, [&] { return a.lock(file, request); });
+    return file;
+  }
+  void write_as(Pid pid, const std::string& path) {
+    const File file = open_as(pid, path);
+    as(pid, [&] { return a.write(file, 0, "new"); });
+    a.close(file);
+  }
+  void add_files(const NameList& names) {  // in "e"
+    EXPECT_EQ(a.mkdir("e"), 0);
+    for (const std::string& name : names) a.put("e/" + name, "old");
+    EXPECT_EQ(a.syncfs(), 0);
+  }
+  NameList written_files() {
+    NameList names = b.list("e");
+    std::erase_if(names, [this](const std::string& name) { return b.get("e/" + name) != "new"; });
+    return names;
+  }
 
   Cluster& cluster;
   Mount& a;
@@ -429,7 +466,8 @@ TEST(Rejoin, TheFileOfAKilledHolderIsRefusedToItsParentButNotToItsSuccessor) {
       EXPECT_EQ(p.a.write(p.data, 0, "new"), 0);
       p.lock_on_b(kExclusive);
       p.heal();
-      p.a.fs().note_stopped({.abandoned = {p.data.ino}});
+      p.a.fs().stop_holders(
+          [&](const auto&) { return fs::StoppedHolders{.abandoned = {p.data.ino}}; });
       if (successor)
         EXPECT_EQ(p.a.write(p.a.open("d/data", O_RDWR), 3, "!"), 0);
       else
@@ -447,7 +485,6 @@ TEST(Rejoin, AnUnseenLossOutlastsAnotherNodesWritesAndIsReportedOnce) {
     EXPECT_EQ(p.a.write(p.data, 0, "new"), 0);
     p.lock_on_b(kExclusive);
     p.heal();
-    p.a.fs().note_stopped({});
     const auto on_b = p.b.open("d/data", O_RDWR);
     EXPECT_EQ(p.b.write(on_b, 0, "wal"), 0);
     EXPECT_EQ(p.b.fsync(on_b), 0);
@@ -480,6 +517,227 @@ TEST(Rejoin, AFileWhoseMappedPagesWereRefusedGetsNoNewName) {
     EXPECT_EQ(p.a.rename("d/data", "d/published"), EIO);
   });
   ::close(fd);
+}
+
+TEST(Rejoin, AWitnessedLockSurvivesOnlyCompatibleLocks) {
+  LockRequest head = kShared, tail = kExclusive;
+  head.end = 9;
+  tail.start = 10;
+  for (const bool conflict : {false, true}) {
+    with_pair([&](Pair& p) {
+      EXPECT_EQ(p.a.lock(p.lock, head), 0);
+      rt::sleep_for(1s);
+      p.cut();
+      for (const LockRequest& other : {kShared, tail, kWholeFlock}) p.lock_on_b(other);
+      if (conflict) p.lock_on_b(kExclusive);
+      p.compact();
+      p.heal();
+      EXPECT_EQ(p.a.holds_lost_lock(p.lock), conflict);
+      EXPECT_EQ(p.b_is_locked_out(), !conflict);
+    });
+  }
+}
+
+TEST(Rejoin, ALostLockCoversItsHoldersTheirDescendantsAndUnidentifiedWriters) {
+  with_pair([](Pair& p) {
+    p.add_files(
+        {"before", "grandchild", "holder", "mixed", "parent", "receiver", "sibling", "unknown"});
+    const Pid parent = p.fork(), holder = p.fork(parent), grandchild = p.fork(p.fork(holder));
+    const Pid receiver = p.fork();
+    p.cut();
+    p.write_as(holder, "e/before");
+    p.a.processes().note_open(receiver, p.lock_as(holder, "d/lock", kWholeFlock).handle);
+    p.write_as(holder, "e/holder");
+    p.write_as(grandchild, "e/grandchild");
+    p.a.processes().exit(grandchild);
+    p.write_as(receiver, "e/receiver");
+    p.write_as(0, "e/unknown");
+    for (const Pid writer : {parent, holder, parent}) p.write_as(writer, "e/mixed");
+    p.write_as(parent, "e/parent");
+    p.write_as(p.fork(parent), "e/sibling");
+    p.lock_on_b(kWholeFlock);
+    p.heal();
+    EXPECT_EQ(p.written_files(), (NameList{"before", "parent", "sibling"}));
+    EXPECT_EQ(p.a.processes().stopped(), (Pids{holder, receiver}));
+  });
+}
+
+// As in `(flock 9; echo new > file) 9> lock`.
+TEST(Rejoin, AReleasedLockCoversTheShellButNotAnotherLocksHolder) {
+  for (const bool identified : {true, false}) {
+    with_pair([identified](Pair& p) {
+      p.add_files({"primary", "shell"});
+      const Pid primary = p.fork(), shell = p.fork();
+      p.lock_as(primary, "e/primary");
+      p.cut();
+      const File lock = p.open_as(shell, "d/lock");
+      p.as(identified ? p.fork(shell) : 0, [&] { return p.a.lock(lock, kWholeFlock); });
+      p.write_as(shell, "e/shell");
+      EXPECT_EQ(p.a.try_close(lock, kWholeFlock.owner), 0);
+      p.write_as(primary, "e/primary");
+      p.lock_on_b(kWholeFlock);
+      p.heal();
+      EXPECT_EQ(p.written_files(), identified ? NameList{"primary"} : NameList{});
+      EXPECT_EQ(p.a.processes().stopped(), identified ? Pids{} : Pids{primary});
+    });
+  }
+}
+
+TEST(Rejoin, EachReleasedRangeHasItsOwnProof) {
+  with_pair([](Pair& p) {
+    p.add_files({"1", "2"});
+    const auto byte = [](std::uint64_t n) {
+      return LockRequest{.type = LockRequest::Type::kWrite, .start = n, .end = n, .owner = n};
+    };
+    EXPECT_EQ(p.a.lock(p.lock, byte(3)), 0);
+    rt::sleep_for(1s);
+    p.cut();
+    for (const std::uint64_t n : {1U, 2U}) {
+      const Pid pid = p.fork();
+      const File lock = p.lock_as(pid, "d/lock", byte(n));
+      p.write_as(pid, "e/" + std::to_string(n));
+      EXPECT_EQ(p.a.try_close(lock, n), 0);
+    }
+    p.lock_on_b(byte(1));
+    p.heal();
+    EXPECT_EQ(p.written_files(), NameList{"2"});
+  });
+}
+
+TEST(Rejoin, NamesEndAtTheFirstCoveredChange) {
+  for (const bool data : {false, true}) {
+    with_pair([data](Pair& p) {
+      p.add_files({"source"});
+      const Pid holder = p.fork(), other = p.fork();
+      p.lock_as(holder, "d/lock");
+      p.cut();
+      p.as(other, [&] { return p.a.mkdir("e/before"); });
+      p.as(holder, [&] { return data ? p.a.write(p.data, 0, "new") : p.a.mkdir("e/covered"); });
+      p.as(other, [&] { return p.a.unlink("e/source"); });
+      p.lock_on_b(kExclusive);
+      p.heal();
+      EXPECT_EQ(p.b.list("e"), (NameList{"before", "source"}));
+    });
+  }
+}
+
+TEST(Rejoin, ACoveredAttributeDoesNotReturnWithALaterRecord) {
+  with_pair([](Pair& p) {
+    const auto set = [&](const fs::SetAttr& attributes) {
+      return p.a.call("setattr", [&]() -> Result<void> {
+        ETCFS_CHECK(p.a.fs().setattr({}, p.data.ino, attributes));
+        return {};
+      });
+    };
+    const Pid holder = p.fork();
+    p.lock_as(holder, "d/lock");
+    p.cut();
+    p.as(holder, [&] { return set({.uid = 7}); });
+    p.as(p.fork(), [&] { return set({.gid = 8}); });
+    p.lock_on_b(kExclusive);
+    p.heal();
+    EXPECT_EQ(p.b.stat("d/data").uid, 0U);
+  });
+}
+
+TEST(Rejoin, AHolderThatCannotWorkGivesUpItsLock) {
+  for (const bool wrote : {true, false}) {  // or its descriptor fails for another's write
+    with_pair([wrote](Pair& p) {
+      p.add_files({"log", "other"});
+      const Pid primary = p.fork(), other = p.fork();
+      p.lock_as(primary, "d/lock");
+      p.lock_as(other, "e/other");
+      if (!wrote) p.open_as(primary, "e/log");
+      rt::sleep_for(1s);
+      p.cut();
+      p.write_as(wrote ? primary : p.fork(), "e/log");
+      p.write_as(other, "e/other");
+      p.b.put("e/log", "by b");
+      p.heal();
+      EXPECT_EQ(p.a.processes().stopped(), Pids{primary});
+      EXPECT_FALSE(p.b_is_locked_out());
+      EXPECT_EQ(p.written_files(), NameList{"other"});
+    });
+  }
+}
+
+TEST(Rejoin, ABarredProcessGivesUpTheLocksThatOnlyItHolds) {
+  with_pair([](Pair& p) {
+    p.add_files({"own", "shared"});
+    p.a.processes().use_eio();
+    const Pid parent = p.fork();
+    p.lock_as(parent, "e/shared", kWholeFlock);
+    const Pid worker = p.fork(parent);
+    for (const char* path : {"d/lock", "e/own"}) p.lock_as(worker, path);
+    p.cut();
+    p.lock_on_b(kExclusive);
+    p.heal();
+    EXPECT_EQ(p.a.processes().stopped(), Pids{worker});
+    EXPECT_EQ(p.b.lock(p.b.open("e/own", O_RDWR), kExclusive), 0);
+    EXPECT_EQ(p.b.lock(p.b.open("e/shared", O_RDWR), kWholeFlock), EWOULDBLOCK);
+  });
+}
+
+TEST(Rejoin, APosixLockBelongsToItsProcessAndAnOfdLockToItsDescriptor) {
+  for (const bool ofd : {false, true}) {
+    with_pair([ofd](Pair& p) {
+      const Pid server = p.fork();
+      const File lock = p.open_as(server, "d/lock");
+      const Pid worker = p.fork(server), sibling = p.fork(server), child = p.fork(worker);
+      LockRequest request = kExclusive;
+      if (ofd) request.owner = SimProcesses::ofd_owner(lock.handle);
+      p.as(worker, [&] { return p.a.lock(lock, request); });
+      p.cut();
+      p.write_as(sibling, "d/data");
+      p.lock_on_b(kExclusive);
+      p.heal();
+      EXPECT_EQ(p.a.processes().stopped(),
+                ofd ? (Pids{server, worker, sibling, child}) : (Pids{worker, child}));
+      EXPECT_EQ(p.b.get("d/data"), ofd ? "old" : "new");
+      EXPECT_EQ(p.a.lock(lock, {.type = LockRequest::Type::kWrite, .owner = 2}), ofd ? EIO : 0);
+      EXPECT_EQ(p.a.write(lock, 0, "pid"), ofd ? EIO : 0);
+    });
+  }
+}
+
+TEST(Rejoin, AMarkEndsWhenAnotherNodeDeletesTheFile) {
+  with_pair([](Pair& p) {
+    const auto marks = [&] {
+      rt::sleep_for(3s);
+      p.a.fs().publish_metrics();
+      return metrics::value(metrics::Gauge::kDiscardedFiles);
+    };
+    p.add_files({"1", "2"});
+    p.cut();
+    for (const char* path : {"e/1", "e/2"}) p.write_as(0, path);
+    for (const char* path : {"e/1", "e/2"}) p.b.put(path, "by b");
+    p.heal();
+    EXPECT_EQ(marks(), 2U);
+    EXPECT_EQ(p.b.unlink("e/1"), 0);
+    EXPECT_EQ(marks(), 1U);
+    EXPECT_EQ(p.a.rename("e", "published"), EIO);
+  });
+}
+
+TEST(Rejoin, AMarkStopsForwardingOnlyInItsDirectory) {
+  scenario(forwarding_options(1), [](Cluster& cluster) {
+    Pair p(cluster);
+    p.add_files({});
+    p.cut();
+    EXPECT_EQ(p.a.write(p.data, 0, "new"), 0);
+    p.b.put("d/data", "by b");
+    p.heal();
+    const auto is_forwarded = [&](const std::string& directory) {
+      const std::uint64_t before = forwarded();
+      for (int i = 0; i < 20; ++i, rt::sleep_for(30ms))
+        EXPECT_EQ((i % 2 == 0 ? p.a : p.b).create(directory + std::to_string(i)), 0);
+      return forwarded() > before;
+    };
+    EXPECT_FALSE(is_forwarded("d/"));
+    EXPECT_EQ(p.a.rename("d/data", "d/published"), EIO);
+    EXPECT_TRUE(is_forwarded("e/"));
+    EXPECT_EQ(p.a.rename("d", "e/published"), EIO);
+  });
 }
 
 TEST(Rejoin, AnOverwriteInPlaceByANodeThatDiedIsKept) {

@@ -57,6 +57,7 @@
 #include "fs/namespace/lookup_ops.h"
 #include "fs/open/open_file_table.h"
 #include "fs/open/open_references.h"
+#include "fs/rejoin/mark_sweeper.h"
 #include "fs/rejoin/rejoin.h"
 #include "fs/request/attempt.h"
 #include "fs/request/inode_writer.h"
@@ -64,6 +65,7 @@
 #include "fs/request/operation_runner.h"
 #include "fs/request/reply_cache.h"
 #include "fs/store/record_reader.h"
+#include "fs/store/step_authors.h"
 #include "fs/store/store_limits.h"
 #include "peer/timing.h"
 
@@ -146,7 +148,9 @@ struct Components : private FileHost {
   ForcedSync forced_sync{{d.stream, io, cache, opens}};
   OperationRunner runner{{d.stream, lifecycle, lease, attempts, forced_sync, options.sync}};
   MountPoint mount_point{{d.keys, lifecycle, lease, reader, cache, attempts}};
-  InodeWriter writer{{d.locks, store, io, hints}};
+  StepAuthors step_authors{d.stream};
+  const RecordStore authored_store{d.keys, d.stream, &quota, &unmap_hints, &step_authors};
+  InodeWriter writer{{d.locks, authored_store, io, hints}};
 
   // advisory/
   Advisory advisory{{d.kv, d.keys, d.guard, d.stream, d.membership, d.channel, d.memory, lifecycle,
@@ -226,7 +230,7 @@ struct Components : private FileHost {
   ReadOp read_op{{coherence, data_body, runner, forwarding}};
   WriteOp write_op{{coherence, data_body, lease, reply_cache, runner, forwarding}};
   HandleOps handle_ops{{coherence, data_body, lifecycle, lease, opens, reply_cache, runner,
-                        advisory, opener, forwarding, closed_files}};
+                        advisory, opener, forwarding, closed_files, options.processes}};
   RangeOps range_ops{{coherence, data_body, lease, opens, reply_cache, runner, syncer,
                       attribute_ops, read_op, write_op}};
 
@@ -238,13 +242,17 @@ struct Components : private FileHost {
   ListingOps listing_ops{{coherence, listing_body, cache, runner, mount_point, opener, anchors}};
 
   // rejoin/
+  HolderStopper stopper{{options.processes, opens, advisory, options.stop_lock_holders}};
+  MarkSweeper mark_sweeper{{d.keys, d.stream, lifecycle, reader, opens}};
   const Rejoin::Deps rejoins{{d.kv, d.keys, d.guard, reader, d.super.overwrite},
-                             {lifecycle, advisory},
+                             {lifecycle, advisory, opens},
                              {store, cache, opens, runner, writer, deleter, reaper},
                              d.stream,
                              io,
                              opens,
                              reply_cache,
+                             stopper,
+                             options.processes,
                              options.stop_lock_holders};
 
   // mount/
@@ -252,7 +260,8 @@ struct Components : private FileHost {
   ControlRequests control{{d.space, opens, advisory, mover, syncer}};
   Recovery recovery{{coherence, d.keys, d.stream, d.locks, io, lifecycle, cache, opens, open_refs,
                      reply_cache, runner, advisory}};
-  MountStatus status{{coherence, d.space, d.etcd, io, inode_counter, lease, cache}};
+  MountStatus status{
+      {coherence, d.space, d.etcd, io, inode_counter, lease, cache, opens.discarded()}};
 
  private:
   Time lease_end() const override { return d.membership.deadline(); }

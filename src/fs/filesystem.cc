@@ -15,6 +15,13 @@ bool has_peer_channel(const Components& c) {
   return (c.limits.known_features() & meta::kFeaturePeerChannel) != 0;
 }
 
+// Who has made a change matters only if it may rely on an advisory lock.
+void note_author(const Components& c) {
+  if (!c.options.processes || !c.advisory.local().in_use()) return;
+  if (RequestContext* request = RequestContext::current())
+    request->set_author(c.options.processes->identify(request->caller()));
+}
+
 }  // namespace
 
 Filesystem::Filesystem(Deps deps, FsOptions options)
@@ -33,11 +40,12 @@ Result<RejoinLosses> Filesystem::rejoin(const EndedEpoch& ended) {
 
 std::vector<LockedHandle> Filesystem::lost_locks() const { return impl_->opens.lost_locks(); }
 
-void Filesystem::note_stopped(const StoppedHolders& holders) { impl_->opens.note_stopped(holders); }
+bool Filesystem::stop_holders(const StopHolders& stop) { return impl_->stopper.run(stop); }
 
 void Filesystem::retire(EndedEpoch& ended) {
   ended.places = impl_->status.places_of(uncommitted_inodes());
   impl_->recovery.retire(ended);
+  ended.step_authors = impl_->step_authors.all();
   std::set<Ino> locked;
   for (const LegacyLock& lock : ended.legacy.locks) locked.insert(lock.ino);
   ended.places.merge(impl_->status.places_of({locked.begin(), locked.end()}));
@@ -81,6 +89,7 @@ Result<void> Filesystem::start() {
   c.lifecycle.spawn([&c] { c.evictor.run(); });
   c.lifecycle.spawn([&c] { c.coherence.run_suspensions(); });
   c.lifecycle.spawn([&c] { c.mover.run(); });
+  c.lifecycle.spawn([&c] { c.mark_sweeper.run(); });
   ETCFS_CHECK(c.family_numbers.refill());
   ETCFS_CHECK(c.mount_point.load());
   ETCFS_CHECK(volumes_->start());
@@ -173,6 +182,7 @@ Tree& Filesystem::tree_of(Ino ino) const {
 Result<Components*> Filesystem::for_change(Ino ino) const {
   if (&tree_of(ino) != &volumes_->live_tree) return Reason::kReadOnly;
   ETCFS_CHECK(impl_->access.may_use(ino));
+  note_author(*impl_);
   return impl_.get();
 }
 
@@ -291,6 +301,7 @@ Result<Filesystem::Created> Filesystem::tmpfile(const Caller& caller, Ino parent
 }
 
 Result<OpenReply> Filesystem::open(const Caller& caller, Ino ino, int open_flags) {
+  if (open_flags & O_TRUNC) note_author(*impl_);
   return tree_of(ino).open(caller, ino, open_flags);
 }
 

@@ -75,9 +75,11 @@ class Filesystem {
   // After start(): takes its advisory locks back and repeats its uncommitted changes, as far as
   // no other node has touched them. Blocks. After an error, another Filesystem may try again.
   Result<RejoinLosses> rejoin(const EndedEpoch& ended);
-  // The descriptors whose processes must change nothing any more, and the result of stopping those.
+  // The descriptors whose processes must change nothing any more.
   std::vector<LockedHandle> lost_locks() const;
-  void note_stopped(const StoppedHolders& holders);
+  // Before serving again: has `stop` stop those processes, and then the lock holders that have lost
+  // changes. Blocks. False if a holder was not found.
+  bool stop_holders(const StopHolders& stop);
   // After a fence and stop(), also of the commit stream: moves the uncommitted changes into
   // `ended`.
   void retire(EndedEpoch& ended);

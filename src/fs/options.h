@@ -9,6 +9,8 @@
 
 namespace etcfs::fs {
 
+class Processes;
+
 // The layout of a larger file is worth some copying and waiting.
 inline constexpr std::uint64_t kLargeFileBytes = 16 * kMiB;
 
@@ -48,6 +50,7 @@ struct FsOptions {
   std::uint64_t bytes_per_answer = 64 * kKiB;
   std::function<bool()> read_only = [] { return false; };  // a remount changes it
   std::chrono::seconds schedule_hour{3600};                // tests shorten it
+  Processes* processes = nullptr;                          // null: none is identified
   CacheLimits cache;
   MoverOptions mover;
   AllocationClusterOptions clusters;

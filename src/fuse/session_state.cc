@@ -1,5 +1,6 @@
 // Requests where the Filesystem cannot be asked: it ends, it is not there yet, or its epoch is
 // over.
+#include <sys/syscall.h>
 #include <sys/uio.h>
 #include <unistd.h>
 
@@ -9,6 +10,7 @@
 
 #include "base/log.h"
 #include "fs/durability/loss_ledger.h"
+#include "fs/lifecycle/request_context.h"
 #include "fuse/barrier/sync_barrier.h"
 #include "fuse/holders/lock_holders.h"
 #include "fuse/notifier.h"
@@ -52,12 +54,18 @@ bool Session::Impl::answer_search(const fuse_in_header& header) {
     reply_raw(header, 0, std::as_bytes(std::span(&out, 1)));
     return true;
   }
-  if (header.opcode != FUSE_FLUSH || !searching.contains(header.pid)) return false;
-  if (process_of(static_cast<std::int32_t>(header.pid)) != ::getpid()) {
+  const bool test = header.opcode == FUSE_GETLK;
+  if ((!test && header.opcode != FUSE_FLUSH) || !searching.contains(header.pid)) return false;
+  if (::syscall(SYS_tgkill, ::getpid(), header.pid, 0) != 0) {  // not a thread of this process
     searching.erase(header.pid);
     return false;
   }
-  reply_raw(header, 0);
+  if (test) {
+    const fuse_lk_out out = to_lk_out(owner_as_lock(argument<fuse_lk_in>(header).owner));
+    reply_raw(header, 0, std::as_bytes(std::span(&out, 1)));
+  } else {
+    reply_raw(header, 0);
+  }
   return true;
 }
 
@@ -160,6 +168,8 @@ void Session::Impl::handle(RequestBuffer& request, std::size_t bytes) {
   fuse_buf buf{};
   buf.mem = buffer;
   buf.size = bytes;
+  if (!is_mapped_write(header))  // any process may have changed those pages
+    fs::RequestContext::current()->set_caller(static_cast<std::int32_t>(header.pid));
   KillWatch::Watched watched(kill_watch, header);
   watched.wait_for_abandoned();
   for (;;) {

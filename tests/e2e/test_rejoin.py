@@ -177,6 +177,33 @@ class LostLock(Fenced):
         self.assert_logged(f"{KILLED} pid={posix.process.pid} .* path={self.dir_a}/posix\n")
         self.assertEqual([5, 5], [self.metric("lost_locks_total"), self.metric("lock_holders_stopped_total kill")])
 
+    def test_a_lost_lock_costs_only_what_relies_on_it(self):
+        self.expect_error("a", KILLED)
+        self.expect_error("a", node_logs.FENCED_WITH_LOSS)
+        self.mount_a()
+        server = self.program("fd = os.open('posix', RW); [put(n, b'') for n in ('job', 'by-job', 'contested')]")
+        ofd_server = self.program("fd = os.open('ofd', RW)")
+        for program, lock in ((server, "fcntl.lockf(fd, EX)"), (ofd_server, "ofd_lock(fd)")):
+            self.assertEqual("ok", program("worker = subprocess.Popen(['sleep', '60'], pass_fds=[fd], "
+                                           f"preexec_fn=lambda: {lock})"))
+        primary = self.program("fd = os.open('primary', RW); fcntl.flock(fd, SH); os.fsync(fd)")
+        loser = self.program("fd = os.open('loser', RW); fcntl.flock(fd, EX); os.fsync(fd)")
+        self.partition()
+        self.assertEqual("ok", server("assert os.system('(flock 9; /bin/echo new >> by-job) 9< job') == 0"))
+        self.assertEqual(["ok", "ok"], [primary("os.write(fd, b'1')"), loser("put('contested', b'a')")])
+        self.on_b("fcntl.lockf(os.open('posix', RW), SH); ofd_lock(os.open('ofd', RW)); put('contested', b'b'); "
+                  "[fcntl.flock(os.open(name, RW), SH) for name in ('job', 'primary')]")
+        self.heal()
+        self.assertEqual([-signal.SIGKILL] * 2, [program.process.wait(30) for program in (ofd_server, loser)])
+        self.assertEqual("ok", server("assert worker.wait(30) == -9; fcntl.lockf(fd, SH); os.write(fd, b'pid')"))
+        self.assertEqual("ok", primary("os.write(fd, b'2'); os.fsync(fd)"))
+        self.on_b("fcntl.flock(os.open('loser', RW), EX | fcntl.LOCK_NB)")
+        self.assertEqual([b"12", b""], [(self.dir_b / name).read_bytes() for name in ("primary", "by-job")])
+        self.assertEqual([4, 2], [self.metric("lock_holders_stopped_total kill"), self.metric("discarded_files")])
+        doctor = testbed.run([testbed.bin_dir() / "etcfsctl", "doctor", self.bed.mountpoint("a")], check=False)
+        self.assertRegex(doctor.stdout, "warning +lost-changes +marked files and directories: 2\n")
+        self.assert_fails(testbed.syncfs, self.dir_a)
+
     def test_with_eio_the_holder_changes_nothing(self):
         self.expect_error("a", BARRED)
         self.mount_a("-o", "lost-locks=eio")

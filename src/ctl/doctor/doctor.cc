@@ -283,6 +283,18 @@ Check check_mount(const std::string& path) {
   return verdict("mount", *state == "ready", kWarning, *state, "See the node's log.");
 }
 
+Check check_lost_changes(const std::string& path) {
+  const auto mount = input::mount_of_path(path);
+  if (!mount) return {"lost-changes", kSkipped, "cannot find the mount"};
+  const auto marked = discarded_files(mount->device);
+  if (!marked) return {"lost-changes", kSkipped, marked.message()};
+  return verdict("lost-changes", *marked == 0, kWarning,
+                 fmt::format("marked files and directories: {}", *marked),
+                 "They cannot be renamed, and sharing their directories is slower. The log names "
+                 "them. Rewrite or remove them, or run 'etcfsctl accept-loss " +
+                     path + "'.");
+}
+
 int examine(const Common& common, std::string device, std::ostream& out) {
   log::set_sink([](log::Level, const std::string&) {});
   Checks checks{check_kernel(),
@@ -294,6 +306,7 @@ int examine(const Common& common, std::string device, std::ostream& out) {
                 check_io_uring()};
   check_kernel_features(os::probe_kernel(), kind_of_mount(common), checks);
   if (!common.mountpoint.empty()) checks.push_back(check_mount(common.mountpoint));
+  if (!common.mountpoint.empty()) checks.push_back(check_lost_changes(common.mountpoint));
   if (device.empty()) device = common.setting("device");
   if (device.empty()) {
     checks.push_back({"device", kSkipped, "give a mount point, --config or --device"});

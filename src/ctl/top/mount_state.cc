@@ -16,6 +16,15 @@ Result<std::string> mount_state(const std::string& device) {
   return page.is_object() ? page.value("state", "unknown") : "unknown";
 }
 
+Result<std::uint64_t> discarded_files(const std::string& device) {
+  ETCFS_TRY(const std::string text, fetch_status(device));
+  const auto page = nlohmann::json::parse(text, nullptr, /*allow_exceptions=*/false);
+  const nlohmann::json::json_pointer gauge("/gauges/discarded_files/");
+  if (!page.contains(gauge) || !page.at(gauge).is_number_unsigned())
+    return Err(Reason::kNotSupported, "the daemon does not report them");
+  return page.at(gauge).get<std::uint64_t>();
+}
+
 void explain_failed_mount(std::span<char* const> arguments, std::ostream& err) {
   const auto mounts = input::mount_table();
   if (!mounts) return;

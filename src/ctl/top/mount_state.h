@@ -16,6 +16,8 @@ inline constexpr const char* kFailedMountRemedy =
 
 // Such as "ready" or "failed". `device` is the mount's MAJOR:MINOR.
 Result<std::string> mount_state(const std::string& device);
+// The number of its files and directories that are marked as having lost changes.
+Result<std::uint64_t> discarded_files(const std::string& device);
 
 // For a command that has failed: says so if one of its arguments lies on a failed mount. It sends
 // no request to any mount, because that could wait.

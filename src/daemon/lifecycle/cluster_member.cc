@@ -91,6 +91,7 @@ NodeConfig ClusterMember::node_config() {
   node.membership.fence_agent = d_.backend.fence().said;
   node.fence_agent = d_.backend.fence().agent.get();
   node.fs.read_only = [this] { return d_.frontend.read_only(); };
+  node.fs.processes = d_.frontend.processes();
   node.read_only = d_.frontend.read_only();
   node.losses = d_.handover.losses();
   node.memory = d_.handover.memory();

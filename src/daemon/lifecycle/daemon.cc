@@ -69,8 +69,9 @@ Result<void> Daemon::start_session() {
     d_.frontend.pages_are_stale(stale);
     d_.handover.seal(node, stale);  // before the first request, which only the new journal records
   }
-  const bool paused =
-      d_.state.must_fail() || node.losses().locks > 0 || !node.fs().lost_locks().empty();
+  const bool paused = d_.state.must_fail() || node.losses().locks > 0 ||
+                      !node.fs().lost_locks().empty() ||
+                      (!node.losses().files.empty() && !node.fs().locked_handles().empty());
   if (paused) {
     d_.frontend.pause();
     d_.frontend.forget_filesystem();

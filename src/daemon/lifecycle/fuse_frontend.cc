@@ -205,10 +205,10 @@ Result<void> FuseFrontend::serve() {
 }
 
 void FuseFrontend::resume(fs::Filesystem& fs) {
-  const fs::StoppedHolders stopped = holders_.stop(
-      fs.lost_locks(), [this](fs::Handle handle) { return session_->is_closing(handle); });
-  fs.note_stopped(stopped);
-  session_->resume(fs, /*fail_changes=*/stopped.unidentified);
+  const bool all_found = fs.stop_holders([this](const std::vector<fs::LockedHandle>& locks) {
+    return holders_.stop(locks, [this](fs::Handle handle) { return session_->is_closing(handle); });
+  });
+  session_->resume(fs, /*fail_changes=*/!all_found);
 }
 
 // A holder that is not found needs no alarm, because all its calls fail.

@@ -51,6 +51,7 @@ class FuseFrontend final : public Frontend {
   void report_loss(std::string_view line) override { record_.add(line); }
 
   fs::KernelCache& kernel() override { return kernel_; }
+  fs::Processes* processes() override { return &holders_.processes(); }
   bool read_only() const override;
   std::size_t running_handlers() const override { return session_ ? session_->under_way() : 0; }
 

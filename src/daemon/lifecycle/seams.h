@@ -59,6 +59,7 @@ class Frontend {
   virtual void report_loss(std::string_view line) = 0;  // for umount(8) to print
 
   virtual fs::KernelCache& kernel() = 0;
+  virtual fs::Processes* processes() { return nullptr; }
   virtual bool read_only() const = 0;
   virtual std::size_t running_handlers() const = 0;
 };

@@ -183,7 +183,7 @@ Result<void> Advisory::find_mode(File& file) {
     if (!inode) return inode.error();
     fam = d_.cache.find_family(f);
     const bool local = !fam->peers.has_lock_list(file.ino);
-    if (local) file.witness = erase_witnesses(file.ino);
+    if (local && replace_witnesses(file)) return {};
     // A fenced node must not find its witness after this one has granted a lock.
     if (local && witnesses_erased_ > d_.stream.last_committed()) {
       a.need_commit(witnesses_erased_);
@@ -221,15 +221,15 @@ Result<void> Advisory::lock(const Caller& caller, Ino ino, const LockRequest& re
   return this->wait(*file, lock, caller);
 }
 
-void Advisory::note_granted(Ino ino, const LockRequest& request) {
-  local_.add(ino, lock_of(request));
+void Advisory::note_granted(Ino ino, const LockRequest& request, const LockOrigin& origin) {
+  local_.add(ino, lock_of(request), origin);
   if (const File* file = find_file(ino)) store_witness_soon(*file);
 }
 
-Epoch Advisory::erase_witnesses(Ino ino) {
-  const OpenReferences::ErasedWitnesses erased = d_.open_refs.erase_witnesses(ino);
+OpenReferences::ErasedWitnesses Advisory::erase_witnesses(Ino ino) {
+  OpenReferences::ErasedWitnesses erased = d_.open_refs.erase_witnesses(ino);
   witnesses_erased_ = std::max(witnesses_erased_, erased.others);
-  return erased.own;
+  return erased;
 }
 
 // The wait stands in the list. It ends when it does not: only whoever grants it takes it out, and

@@ -70,7 +70,8 @@ class Advisory {
   // All block, but on a file whose list is in memory they do not wait for anything but a lock.
   // kWouldBlock, kInterrupted, kNoLocks (too many), kStale; kFenced, kShutdown.
   Result<void> lock(const Caller& caller, Ino ino, const LockRequest& request, bool wait);
-  void note_granted(Ino ino, const LockRequest& request);  // the process gets the reply now
+  // The process gets the reply now.
+  void note_granted(Ino ino, const LockRequest& request, const LockOrigin& origin);
   Result<void> unlock(Ino ino, const LockRequest& request);
   Result<LockRequest> find(Ino ino, const LockRequest& request);  // type kUnlock: free
   // All that the owner has of a kind. Asks nobody unless there is something.
@@ -98,6 +99,7 @@ class Advisory {
     Epoch epoch;
     Revision epoch_end;  // 0: not known
     std::vector<LockRequest> held, released;
+    std::map<std::uint64_t, LockOrigin> origins;  // of the held ones, by owner
   };
   enum class Proof {  // that no other node has had them since
     kNone,
@@ -107,13 +109,14 @@ class Advisory {
   struct Proofs {
     Proof held = Proof::kNone, released = Proof::kNone;
     std::set<std::uint64_t> lost_owners;  // `held` does not apply to their locks
+    std::set<std::size_t> contested;      // nor `released` to the locks at these positions
   };
   // Takes them again unless their proof is kNone. Blocks.
   Result<Proofs> reclaim(Ino ino, const Claim& claim);
   // Stores the witnesses of new locks at once (see OpenReferences). Does not block.
   void store_witnesses();
   // Under X, before the file is locked in memory or deleted. Does not block.
-  Epoch erase_witnesses(Ino ino);
+  OpenReferences::ErasedWitnesses erase_witnesses(Ino ino);
 
   void forget(Ino ino);    // the file is deleted
   void on_epoch_raised();  // whoever waits for a dead holder
@@ -194,6 +197,7 @@ class Advisory {
   void note_local(File& file);
   meta::Mutation move_to_key(File& file, const AdvisoryLocks& value);
   void store_witness_soon(const File& file);
+  bool replace_witnesses(File& file);
   Proofs proofs_of(const File& file, const Claim& claim) const;
   Result<void> going() const { return tenures_.may_wait(); }
 

@@ -13,6 +13,13 @@ namespace {
 // Locks that are held for less time cost no commit.
 constexpr Nanos kWitnessDelay = 100ms;
 
+// All released locks have one owner, whose shared lock would replace its exclusive one.
+void take_released(AdvisoryLocks& list, std::vector<AdvisoryLock> locks) {
+  std::ranges::stable_sort(locks, {}, &AdvisoryLock::exclusive);
+  for (const AdvisoryLock& lock : locks)
+    if (!find_conflict(list, lock)) take(list, lock);
+}
+
 }  // namespace
 
 void Advisory::inherit(const std::vector<LegacyLock>& locks,
@@ -60,6 +67,20 @@ void Advisory::store_witnesses() {
   }
 }
 
+// A witness does not say what was locked. Another node's therefore becomes placeholders in the key,
+// which only a conflicting lock removes. Returns whether the list is in the key now.
+bool Advisory::replace_witnesses(File& file) {
+  const OpenReferences::ErasedWitnesses erased = erase_witnesses(file.ino);
+  file.witness = erased.own;
+  if (erased.epochs.empty()) return false;
+  file.list = {};
+  for (const auto& [node, epoch] : erased.epochs)
+    add_placeholders(file.list, node, epoch, Placeholder::kUnused);
+  d_.stream.append({.mutations = {move_to_key(file, file.list)}});
+  d_.cache.family(file.ino.family()).peers.add_lock_list(file.ino);
+  return true;
+}
+
 Advisory::Proofs Advisory::proofs_of(const File& file, const Claim& claim) const {
   if (file.mode == Mode::kLocal) {
     const bool witnessed =
@@ -79,8 +100,9 @@ Advisory::Proofs Advisory::proofs_of(const File& file, const Claim& claim) const
   const auto unused = [&](const LockRequest& request) {
     return holds(file.list, as_placeholder(old_lock(request), Placeholder::kUnused));
   };
-  Proofs proofs{Proof::kProven,
-                std::ranges::all_of(claim.released, unused) ? Proof::kProven : Proof::kNone};
+  Proofs proofs{Proof::kProven, Proof::kProven};
+  for (std::size_t i = 0; i < claim.released.size(); ++i)
+    if (!unused(claim.released[i])) proofs.contested.insert(i);
   for (const LockRequest& request : claim.held) {
     const AdvisoryLock lock = old_lock(request);
     if (unused(request) || holds(file.list, as_placeholder(lock, Placeholder::kUntaken))) continue;
@@ -101,18 +123,23 @@ Result<Advisory::Proofs> Advisory::reclaim(Ino ino, const Claim& claim) {
     };
     for (const LockRequest& request : claim.held)
       if (conflicts(request)) proofs.lost_owners.insert(request.owner);
-    if (std::ranges::any_of(claim.released, conflicts)) proofs.released = Proof::kNone;
     for (const LockRequest& request : claim.held)
       if (!proofs.lost_owners.contains(request.owner)) take(list, lock_of(request));
-    for (const LockRequest& request : claim.released)
-      if (proofs.released != Proof::kNone && !find_conflict(list, lock_of(request)))
-        take(list, lock_of(request));
+    std::vector<AdvisoryLock> released;
+    for (std::size_t i = 0; i < claim.released.size(); ++i) {
+      const bool full =
+          list.held.size() + list.waiting.size() + 2 * released.size() >= kMostAdvisoryLocks;
+      if (full || conflicts(claim.released[i])) proofs.contested.insert(i);
+      if (!proofs.contested.contains(i)) released.push_back(lock_of(claim.released[i]));
+    }
+    take_released(list, std::move(released));
     return {owns(list) ? Locked::kYes : Locked::kRefused};
   };
   ETCFS_TRY(const LockOutcome outcome, change(*file, edit, Refusal::kIsRetried, nullptr));
   if (outcome.result == Locked::kYes)
     for (const LockRequest& request : claim.held)
-      if (!proofs.lost_owners.contains(request.owner)) note_granted(ino, request);
+      if (!proofs.lost_owners.contains(request.owner))
+        note_granted(ino, request, claim.origins.at(request.owner));
   return proofs;
 }
 

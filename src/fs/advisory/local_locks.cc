@@ -7,7 +7,8 @@
 namespace etcfs::fs {
 namespace {
 
-constexpr std::size_t kMaxReleasedFiles = 32'768;
+constexpr std::size_t kMaxReleased = 32'768;
+constexpr Nanos kInUseAfterRelease = 60s;
 
 }  // namespace
 
@@ -20,8 +21,9 @@ LockRequest request_of(const AdvisoryLock& lock) {
           .pid = lock.pid};
 }
 
-void LocalLocks::add(Ino ino, const AdvisoryLock& lock) {
+void LocalLocks::add(Ino ino, const AdvisoryLock& lock, const LockOrigin& origin) {
   File& file = files_[ino];
+  origins_.try_emplace({ino, lock.owner}, origin);
   if (take(file.list, lock)) {  // a downgrade releases the exclusive lock
     AdvisoryLock exclusive = lock;
     exclusive.exclusive = true;
@@ -41,6 +43,8 @@ void LocalLocks::remove(Ino ino, const AdvisoryLock& range) {
   }
   if (!drop(file.list, range)) return;
   journal(ino, file);
+  if (std::ranges::count(file.list.held, range.owner, &AdvisoryLock::owner) == 0)
+    origins_.erase({ino, range.owner});
   if (file.list.empty()) files_.erase(found);
 }
 
@@ -54,8 +58,13 @@ void LocalLocks::begin_conversion(Ino ino, const AdvisoryLock& lock) {
 }
 
 void LocalLocks::note_deleted(Ino ino) {
-  if (const auto found = released_.find(ino); found != released_.end())
-    found->second.file_deleted = true;
+  for (auto it = released_.lower_bound({ino, 0, false, false, ProcessId{}, ProcessId{}});
+       it != released_.end() && it->second.ino == ino; ++it)
+    it->second.file_deleted = true;
+}
+
+bool LocalLocks::in_use() const {
+  return count_ > 0 || (last_release_ && rt::now() < *last_release_ + kInUseAfterRelease);
 }
 
 std::vector<LegacyLock> LocalLocks::held() const {
@@ -68,9 +77,8 @@ std::vector<LegacyLock> LocalLocks::held() const {
 std::optional<std::vector<ReleasedLocks>> LocalLocks::released(Time since) const {
   if (forgotten_until_ && *forgotten_until_ >= since) return std::nullopt;
   std::vector<ReleasedLocks> out;
-  for (const auto& [ino, locks] : released_)
+  for (const auto& [key, locks] : released_)
     if (locks.at >= since) out.push_back(locks);
-  std::ranges::sort(out, {}, &ReleasedLocks::ino);
   return out;
 }
 
@@ -100,7 +108,7 @@ void LocalLocks::journal(Ino ino, File& file) {
 }
 
 void LocalLocks::note_released(Ino ino, const AdvisoryLock& lock) {
-  if (released_.size() >= kMaxReleasedFiles) {  // forgets the older half
+  if (released_.size() >= kMaxReleased) {  // forgets the older half
     std::vector<Time> times;
     times.reserve(released_.size());
     for (const auto& [other, locks] : released_) times.push_back(locks.at);
@@ -109,14 +117,19 @@ void LocalLocks::note_released(Ino ino, const AdvisoryLock& lock) {
     forgotten_until_ = *middle;
     std::erase_if(released_, [&](const auto& item) { return item.second.at <= *middle; });
   }
-  ReleasedLocks& locks = released_[ino];
-  locks.ino = ino;
-  locks.at = rt::now();
-  std::optional<LockRequest>& all = lock.flock ? locks.flock : locks.posix;
-  if (!all) all = request_of(lock);
-  all->start = std::min(all->start, lock.start);
-  all->end = std::max(all->end, lock.end);
-  if (lock.exclusive) all->type = LockRequest::Type::kWrite;
+  const LockOrigin& origin = origins_.at({ino, lock.owner});
+  const auto [place, is_new] = released_.try_emplace(
+      {ino, lock.owner, lock.flock, lock.exclusive, id_of(origin.taker), id_of(origin.opener)});
+  ReleasedLocks& locks = place->second;
+  if (is_new) locks = {.ino = ino, .lock = request_of(lock), .origin = origin};
+  // Two unidentified processes may differ, whatever is learned about the first one later.
+  if (!is_identified(origin.taker) && locks.origin.taker != origin.taker) locks.origin.taker = {};
+  if (!is_identified(origin.opener) && locks.origin.opener != origin.opener)
+    locks.origin.opener = {};
+  locks.origin.handle = origin.handle;
+  last_release_ = locks.at = rt::now();
+  locks.lock.start = std::min(locks.lock.start, lock.start);
+  locks.lock.end = std::max(locks.lock.end, lock.end);
 }
 
 }  // namespace etcfs::fs

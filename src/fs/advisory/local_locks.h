@@ -5,33 +5,41 @@
 
 #include <map>
 #include <optional>
-#include <unordered_map>
+#include <tuple>
 #include <vector>
 
 #include "fs/advisory/lock_list.h"
+#include "fs/durability/processes.h"
 #include "fs/legacy.h"
 
 namespace etcfs::fs {
 
-// What was unlocked on one file. Changes made under those locks may not have committed yet.
+// What one owner has unlocked on one file, of one kind and mode. Changes made under those locks may
+// not have committed yet.
 struct ReleasedLocks {
   Ino ino;
   Time at{};
-  std::optional<LockRequest> flock, posix;  // each covers all released locks of its kind
-  bool file_deleted = false;                // by this node
+  LockRequest lock;  // covers all their ranges
+  LockOrigin origin;
+  bool file_deleted = false;  // by this node
 };
+using LockOrigins = std::map<std::pair<Ino, std::uint64_t>, LockOrigin>;  // by file and owner
 
 class LocalLocks {
  public:
   explicit LocalLocks(MemoryFile* memory) : memory_(memory) {}  // may be null
 
-  void add(Ino ino, const AdvisoryLock& lock);
+  // An owner keeps its first origin for as long as it has a lock on the file.
+  void add(Ino ino, const AdvisoryLock& lock, const LockOrigin& origin = {});
   void remove(Ino ino, const AdvisoryLock& range);
   // A flock that changes its mode is released first, even if the new mode is refused.
   void begin_conversion(Ino ino, const AdvisoryLock& lock);
   void note_deleted(Ino ino);
 
-  std::vector<LegacyLock> held() const;  // by file
+  std::vector<LegacyLock> held() const;                    // by file
+  const LockOrigins& origins() const { return origins_; }  // of the held locks
+  // Whether a lock is held, or was released so recently that a fence may ask for its proof.
+  bool in_use() const;
   std::int64_t count() const { return count_; }
   std::int64_t count(Family family) const;
   // By how much add() or remove() would change the count.
@@ -45,14 +53,18 @@ class LocalLocks {
     std::vector<Kept> kept;  // one for each lock
   };
 
+  // The kernel reuses the ids of owners, so the processes are a part of it.
+  using ReleasedKey = std::tuple<Ino, std::uint64_t, bool, bool, ProcessId, ProcessId>;
+
   void journal(Ino ino, File& file);
   void note_released(Ino ino, const AdvisoryLock& lock);
 
   MemoryFile* const memory_;
   std::map<Ino, File> files_;
   std::int64_t count_ = 0;
-  std::unordered_map<Ino, ReleasedLocks> released_;
-  std::optional<Time> forgotten_until_;
+  LockOrigins origins_;
+  std::map<ReleasedKey, ReleasedLocks> released_;
+  std::optional<Time> last_release_, forgotten_until_;
 };
 
 LockRequest request_of(const AdvisoryLock& lock);

@@ -69,6 +69,13 @@ void add_placeholder(AdvisoryLocks& list, const AdvisoryLock& placeholder) {
   for (const AdvisoryLock& part : rest.held) insert(list.held, part);
 }
 
+void add_placeholders(AdvisoryLocks& list, const NodeName& node, Epoch epoch, Placeholder kind) {
+  for (const bool flock : {false, true}) {
+    const AdvisoryLock all{.node = node, .epoch = epoch, .flock = flock, .exclusive = true};
+    add_placeholder(list, as_placeholder(all, kind));
+  }
+}
+
 bool overlap(const AdvisoryLock& a, const AdvisoryLock& b) {
   return a.start <= b.end && b.start <= a.end;
 }

@@ -21,9 +21,9 @@ inline constexpr std::size_t kMostAdvisoryLocks = 4000;  // of a file, held and 
 // Each of them looks at all, time and again.
 inline constexpr std::size_t kMostAdvisoryWaits = 1000;
 
-// Placeholders stand for whatever an ended epoch may have held in the memory of a lost master. They
-// exclude nobody, and shrink by each lock that is granted. Like its own entries, they prove to the
-// epoch's node that it may take a lock again. The value is the entry's owner.
+// Placeholders stand for whatever an ended epoch may have held in its memory or a lost master's.
+// They exclude nobody, and shrink by each lock that is granted. Like its own entries, they prove to
+// the epoch's node that it may take a lock again. The value is the entry's owner.
 enum class Placeholder : std::uint64_t {
   kUnused = UINT64_MAX,       // no other node has held the range since the epoch ended
   kUntaken = UINT64_MAX - 1,  // no other node has acquired it since then
@@ -32,6 +32,8 @@ AdvisoryLock as_placeholder(AdvisoryLock lock, Placeholder kind);
 bool is_placeholder(const AdvisoryLock& lock);
 // Adds the parts of `placeholder` that no other epoch's lock conflicts with, if there is room.
 void add_placeholder(AdvisoryLocks& list, const AdvisoryLock& placeholder);
+// The same for the whole file, and both kinds of lock.
+void add_placeholders(AdvisoryLocks& list, const NodeName& node, Epoch epoch, Placeholder kind);
 
 bool overlap(const AdvisoryLock& a, const AdvisoryLock& b);
 bool same_owner(const AdvisoryLock& a, const AdvisoryLock& b);

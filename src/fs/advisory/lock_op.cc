@@ -91,12 +91,7 @@ AdvisoryLocks complete_list(AdvisoryLocks stored, const std::vector<peer::PeerId
   for (AdvisoryLock& wait : list.waiting) wait.ticket = 0;
   grant(list);
   const Placeholder kind = stored.released_in_doubt ? Placeholder::kUntaken : Placeholder::kUnused;
-  for (const peer::PeerId& member : ended)
-    for (const bool flock : {false, true}) {
-      const AdvisoryLock all{
-          .node = member.node, .epoch = member.epoch, .flock = flock, .exclusive = true};
-      add_placeholder(list, as_placeholder(all, kind));
-    }
+  for (const peer::PeerId& member : ended) add_placeholders(list, member.node, member.epoch, kind);
   return list;
 }
 

@@ -11,6 +11,7 @@ namespace etcfs::fs {
 namespace {
 
 constexpr Nanos kSizeWaitOfGrant = 500ms;  // the holder of the file's lock may be dead
+constexpr Nanos kLockerPatience = 100ms;
 
 }  // namespace
 
@@ -99,6 +100,7 @@ Result<void> HandleOps::setlk(const Caller& caller, Ino ino, Handle handle,
   if (request.type == LockRequest::Type::kUnlock) return d_.advisory.unlock(ino, request);
   // The descriptor may be closed before the lock is granted.
   d_.opens.add_lock_owner(handle, request.owner);
+  LockOrigin origin = identify_locker(handle);
   const Result<void> locked = d_.advisory.lock(caller, ino, request, wait);
   if (locked) await_size(ino, handle);
   // Without a lease, neither a grant nor a conflict is certain.
@@ -106,8 +108,24 @@ Result<void> HandleOps::setlk(const Caller& caller, Ino ino, Handle handle,
     if (locked && renewed.error() == Reason::kTimeout) (void)d_.advisory.unlock(ino, request);
     return renewed;
   }
-  if (locked) d_.advisory.note_granted(ino, request);
+  origin.since = rt::now();
+  if (locked) d_.advisory.note_granted(ino, request, origin);
   return locked;
+}
+
+// Blocks for a new process, which may exit as soon as it has its reply.
+LockOrigin HandleOps::identify_locker(Handle handle) {
+  const RequestContext* request = RequestContext::current();
+  const OpenFile* file = d_.opens.file(handle);
+  if (!d_.processes || !request || !file) return {.handle = handle};
+  const Time opened = file->opened;
+  LockOrigin origin{.handle = handle,
+                    .taker = d_.processes->identify(request->caller()),
+                    .opener = d_.processes->identify(file->opener)};
+  d_.processes->await(origin.taker, kLockerPatience);
+  d_.processes->await(origin.opener, kLockerPatience);
+  if (id_of(origin.opener).started > opened) origin.opener = nullptr;  // its id was reused
+  return origin;
 }
 
 // The kernel ends an asynchronous read of a direct descriptor at its cached size. A program that

@@ -27,6 +27,7 @@ class HandleOps {
     FileOpener& opener;
     const forward::ForwardedCall::Deps& forwarding;
     forward::ClosedFiles& closed_files;
+    Processes* processes;  // may be null
   };
   explicit HandleOps(const Deps& deps) : d_(deps) {}
 
@@ -40,6 +41,7 @@ class HandleOps {
  private:
   Result<OpenReply> open_here(const Caller& caller, Ino ino, int open_flags,
                               std::optional<std::uint64_t> size_at_arrival);
+  LockOrigin identify_locker(Handle handle);
   void await_size(Ino ino, Handle handle);
   void refresh_size(Ino ino);
 

@@ -63,6 +63,17 @@ class DiscardedFiles {
   }
   bool erase(Ino ino) { return !items_.empty() && items_.erase(ino) > 0; }
   bool empty() const { return items_.empty(); }
+  std::size_t size() const { return items_.size(); }
+  bool has_file_of(Family family) const {
+    const auto next = items_.upper_bound(Ino(family, 0));
+    return next != items_.end() && next->first.family() == family;
+  }
+  std::vector<Ino> after(Ino last, std::size_t limit) const {
+    std::vector<Ino> out;
+    for (auto it = items_.upper_bound(last); it != items_.end() && out.size() < limit; ++it)
+      out.push_back(it->first);
+    return out;
+  }
   bool any_incomplete() const {
     return std::ranges::any_of(
         items_, [](const auto& item) { return (item.second.marks & Discarded::kIncomplete) != 0; });

@@ -1,7 +1,9 @@
 // What a fence has cost a mount, and what has been done about the holders of its lost locks.
 #pragma once
 
+#include <functional>
 #include <map>
+#include <set>
 #include <string>
 #include <utility>
 #include <vector>
@@ -20,9 +22,18 @@ struct RejoinLosses {
 
 // A descriptor through which advisory locks were taken.
 struct LockedHandle {
+  struct Owner {
+    static Owner of(const LockRequest& lock) {
+      return {lock.owner, lock.kind == LockRequest::Kind::kFlock ? 0 : lock.pid};
+    }
+    std::uint64_t id = 0;
+    std::int32_t pid = 0;  // of a POSIX or OFD lock; 0: a flock, or unknown
+  };
+
   Handle handle = 0;
   Ino ino;
   bool holders_pending = true;
+  std::vector<Owner> owners;  // empty: unknown
 };
 
 struct StoppedHolders {
@@ -30,6 +41,9 @@ struct StoppedHolders {
   std::vector<Ino> mapped;      // files that those have mapped
   std::vector<Ino> abandoned;   // files that killed processes had open for writing
   bool unidentified = false;    // the holder of some lock was not found
+  std::set<Handle> spared;      // of lost POSIX locks: other processes go on using them
+  std::vector<std::int32_t> killed, barred;
 };
+using StopHolders = std::function<StoppedHolders(const std::vector<LockedHandle>&)>;  // blocks
 
 }  // namespace etcfs::fs

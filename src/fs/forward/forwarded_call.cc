@@ -41,7 +41,7 @@ Use ForwardedCall::use_of_write(const WriteRequest& write, bool direct) {
 
 // Only this node knows the marks of the changes that it has discarded.
 bool ForwardedCall::is_routed() const {
-  if (!route_ || route_->dropped || !d_.opens.discarded().empty()) return false;
+  if (!route_ || route_->dropped || d_.opens.discarded().has_file_of(ino_.family())) return false;
   if (!ino_.is_directory() && d_.cache.borrows(ino_.family()) &&
       d_.cache.file_lock(ino_) != LockMode::kNone)
     return false;

@@ -14,7 +14,8 @@ constexpr Nanos kBorrowTimeout = 500ms, kRecallTimeout = 250ms;
 // Only this node knows the marks of the changes that it has discarded.
 std::optional<peer::PeerId> LoanAgent::lender_of(Family family) const {
   const std::shared_ptr<Route> route = d_.routes.find(family);
-  if (!route || !d_.lease.serving() || !d_.opens.discarded().empty()) return std::nullopt;
+  if (!route || !d_.lease.serving() || d_.opens.discarded().has_file_of(family))
+    return std::nullopt;
   return route->server;
 }
 
@@ -42,7 +43,7 @@ LoanAgent::Use LoanAgent::use_of(Ino file) const {
 std::string LoanAgent::describe(Ino ino) const {
   const InodeRef file = d_.cache.find_file(ino);
   if (!file || file->rec().external_extents || file->has_unstored_times() ||
-      d_.io.is_dirty(*file) || !d_.opens.discarded().empty())
+      d_.io.is_dirty(*file) || d_.opens.discarded().has_file_of(ino.family()))
     return {};
   const OpenInfo* open = d_.opens.info(ino);
   if ((open && (open->published || open->witnessed)) || d_.advisory.may_have_key(ino) ||

@@ -19,13 +19,13 @@ using cluster::whole_family;
 
 }  // namespace
 
-bool Services::may_forward() const {
+bool Services::may_forward(Family family) const {
   return d_.options.forwarding != Forwarding::kOff && !stopping_ && !d_.stream.fenced() &&
-         d_.channel.enabled() && d_.opens.discarded().empty();
+         d_.channel.enabled() && !d_.opens.discarded().has_file_of(family);
 }
 
 bool Services::may_serve(Family family) const {
-  return may_forward() && family != kRenameFamily &&
+  return may_forward(family) && family != kRenameFamily &&
          WriteReceipts::limit(d_.stream.limits().txn_ops) > 0;
 }
 
@@ -215,14 +215,14 @@ Verdict Services::on_offer(const peer::PeerId& server, Family family) {
   const Usage& usage = d_.activity.usage(family);
   const bool in_use = rt::now() < usage.used + kPolicyWindow;
   if (!d_.policy.accepts(usage, rt::now()) || has_private_file(family) ||
-      (in_use && !may_forward()))
+      (in_use && !may_forward(family)))
     return Verdict::kRefused;
   if (const auto own = services_.find(family); own != services_.end()) {
     if (own->second->review == Review::kContinue && d_.guard.node() < server.node)
       return Verdict::kOtherTenure;
     end(*own->second, Review::kUnneeded);
   }
-  if (!may_forward()) return Verdict::kDone;
+  if (!may_forward(family)) return Verdict::kDone;
   const bool known = d_.routes.find(family) != nullptr;
   d_.routes.note_offer(family, server);
   // Each node in the queue would delay the first tenure by a turn.

@@ -77,7 +77,7 @@ class Services {
     rt::Condition changed{};
   };
 
-  bool may_forward() const;
+  bool may_forward(Family family) const;
   bool may_serve(Family family) const;
   bool has_private_file(Family family) const;
   std::vector<peer::PeerId> reachable_peers() const;

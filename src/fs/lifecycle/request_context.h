@@ -10,6 +10,7 @@
 #include <utility>
 #include <vector>
 
+#include "fs/durability/processes.h"
 #include "fs/types.h"
 #include "rt/fiber_local.h"
 #include "rt/rt.h"
@@ -31,6 +32,17 @@ class RequestContext {
   // The thread that waits for the reply; 0 if that is unknown.
   std::int32_t thread() const { return thread_; }
   void set_thread(std::int32_t thread) { thread_ = thread; }
+
+  // The thread that has made the call, which need not be waiting; 0 if that is unknown.
+  std::int32_t caller() const { return caller_; }
+  void set_caller(std::int32_t thread) { caller_ = thread; }
+  // The process whose change the current fiber makes.
+  static const ProcessRef& current_author() {
+    static const ProcessRef kUnidentified;
+    const RequestContext* request = current();
+    return request ? request->author_ : kUnidentified;
+  }
+  void set_author(ProcessRef process) { author_ = std::move(process); }
 
   // The reply carries a cache timeout, which was computed just now.
   void note_timeout() {
@@ -64,7 +76,8 @@ class RequestContext {
 
   void*& slot_;
   void* const outer_;
-  std::int32_t thread_ = 0;
+  std::int32_t thread_ = 0, caller_ = 0;
+  ProcessRef author_;
   bool* dismissed_ = nullptr;
   std::optional<Time> first_timeout_;
   boost::container::small_vector<Ino, kInlineInodes> attributes_;

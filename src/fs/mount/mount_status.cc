@@ -44,6 +44,7 @@ void MountStatus::publish_metrics() const {
   metrics::set(Gauge::kSuspended, !d_.lease.serving());
   metrics::set(Gauge::kDirtyBytes, d_.io.dirty_bytes());
   metrics::set(Gauge::kCachedInodes, d_.cache.inode_count());
+  metrics::set(Gauge::kDiscardedFiles, d_.discarded.size());
   if (const auto space = d_.space.cached_totals()) {
     metrics::set(Gauge::kSizeBytes, space->total_blocks << kBlockShift);
     metrics::set(Gauge::kFreeBytes, space->free_blocks << kBlockShift);

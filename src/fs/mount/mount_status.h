@@ -25,6 +25,7 @@ class MountStatus {
     InodeCounter& inode_counter;
     const LeaseMonitor& lease;
     MetadataCache& cache;
+    const DiscardedFiles& discarded;
   };
   explicit MountStatus(const Deps& deps) : d_(deps) {}
 

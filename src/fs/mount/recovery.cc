@@ -26,17 +26,9 @@ std::vector<OpenDescriptor> Recovery::open_descriptors() const {
 }
 
 std::vector<LockedHandle> Recovery::locked_handles() const {
-  std::set<std::pair<Ino, std::uint64_t>> owners;
-  for (const LegacyLock& held : d_.advisory.local().held())
-    owners.emplace(held.ino, held.lock.owner);
-  std::vector<LockedHandle> out;
-  for (const auto& [handle, file] : d_.opens.handles()) {
-    const auto holds = [&, ino = file.ino](const auto& owner) {
-      return owners.contains({ino, owner.first});
-    };
-    if (file.holders_pending || std::ranges::any_of(file.lock_owners, holds))
-      out.push_back({handle, file.ino});
-  }
+  std::vector<LockedHandle> out = d_.opens.handles_of(d_.advisory.local().held());
+  for (const auto& [handle, file] : d_.opens.handles())
+    if (file.holders_pending) out.push_back({handle, file.ino});
   return out;
 }
 
@@ -75,6 +67,7 @@ void Recovery::retire(EndedEpoch& ended) {
   ended.steps = d_.stream.take_lost_steps();
   Time oldest = ended.steps.empty() ? Time::max() : ended.steps.front().appended;
   for (const UncommittedWrite& write : ended.writes) oldest = std::min(oldest, write.since);
+  ended.lock_origins = d_.advisory.local().origins();
   ended.released = d_.advisory.local().released(oldest);
 }
 

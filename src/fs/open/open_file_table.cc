@@ -38,6 +38,8 @@ Handle OpenFileTable::open(Ino ino, int flags, bool directory, bool direct) {
   OpenFile& file =
       handles_[handle] = {.ino = ino, .flags = flags, .directory = directory, .direct = direct};
   file.errors_seen = info.write_errors - unreported;
+  if (const auto* request = RequestContext::current()) file.opener = request->caller();
+  file.opened = info.handles == 1 ? info.since : rt::now();
   journal(handle, file);
   if (unreported != 0 && writes(flags) && is_incomplete(ino)) fail(handle, file);
   return handle;
@@ -235,19 +237,35 @@ bool OpenFileTable::refuses_mapped_pages(Ino ino) const {
   return open && open->failed_read_writers > 0;
 }
 
-void OpenFileTable::note_lock_loss(Handle handle, bool stop_holders) {
-  OpenFile& file = handles_.at(handle);
+std::vector<LockedHandle> OpenFileTable::handles_of(const std::vector<LegacyLock>& locks) const {
+  std::map<std::pair<Ino, std::uint64_t>, LockedHandle::Owner> owners;
+  for (const auto& [ino, lock] : locks) owners[{ino, lock.owner}] = LockedHandle::Owner::of(lock);
+  std::vector<LockedHandle> out;
+  for (const auto& [handle, file] : handles_) {
+    LockedHandle locked{.handle = handle, .ino = file.ino};
+    for (const auto& [id, kept] : file.lock_owners)
+      if (const auto* owner = find(owners, {file.ino, id})) locked.owners.push_back(*owner);
+    if (!locked.owners.empty()) out.push_back(std::move(locked));
+  }
+  std::ranges::sort(out, {}, &LockedHandle::handle);
+  return out;
+}
+
+// note_stopped() decides whether the handle fails for good.
+void OpenFileTable::note_lock_loss(const LockedHandle& lock, bool stop_holders) {
+  OpenFile& file = handles_.at(lock.handle);
+  file.lost_owners = lock.owners;
+  if (file.stops_holders) file.lost_owners.clear();  // an earlier loss concerns all its processes
   file.unlocked = true;
   file.stops_holders = file.holders_pending = stop_holders;
-  if (stop_holders) fail(handle, file);
-  journal(handle, file);
+  journal(lock.handle, file);
 }
 
 std::vector<LockedHandle> OpenFileTable::lost_locks() const {
   std::vector<LockedHandle> out;
   for (const auto& [handle, file] : handles_)
     if (file.unlocked && file.stops_holders)
-      out.push_back({handle, file.ino, file.holders_pending});
+      out.push_back({handle, file.ino, file.holders_pending, file.lost_owners});
   return out;
 }
 
@@ -257,12 +275,17 @@ void OpenFileTable::note_stopped(const StoppedHolders& holders) {
     discarded_.abandon(ino);
   }
   for (auto& [handle, file] : handles_) {
-    if (std::exchange(file.holders_pending, false)) journal(handle, file);
+    const bool spared = holders.spared.contains(handle);
+    if (std::exchange(file.holders_pending, false)) {
+      if (spared) file.unlocked = file.stops_holders = false;
+      if (!spared) fail(handle, file);
+      file.lost_owners.clear();
+      journal(handle, file);
+    }
+    const bool barred = !spared && std::ranges::count(holders.handles, handle) > 0;
     const bool mapped =
         may_map_writable(file.flags) && std::ranges::count(holders.mapped, file.ino) > 0;
-    if (writes(file.flags) &&
-        (holders.unidentified || mapped || std::ranges::count(holders.handles, handle) > 0))
-      fail(handle, file);
+    if (writes(file.flags) && (holders.unidentified || mapped || barred)) fail(handle, file);
   }
 }
 

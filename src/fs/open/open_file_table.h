@@ -22,6 +22,8 @@ class CommitStream;
 
 namespace etcfs::fs {
 
+struct LegacyLock;
+
 inline bool writes(int open_flags) { return (open_flags & O_ACCMODE) != O_RDONLY; }
 inline bool may_map_writable(int open_flags) { return (open_flags & O_ACCMODE) == O_RDWR; }
 
@@ -37,6 +39,9 @@ struct OpenFile {
   bool failed = false;    // it has lost data or a lock, and changes nothing any more
   bool stops_holders = false, holders_pending = false;  // see OpenDescriptor
   LockOwners lock_owners;  // they have locked through it and have not closed it since
+  std::vector<LockedHandle::Owner> lost_owners;  // with stops_holders; empty: unknown
+  std::int32_t opener = 0;                       // a thread; 0: unknown
+  Time opened{};
   Kept kept;
 };
 
@@ -168,7 +173,9 @@ class OpenFileTable {
   // A writeback of mapped pages does not say through which descriptor they were mapped.
   bool refuses_mapped_pages(Ino ino) const;
 
-  void note_lock_loss(Handle handle, bool stop_holders);
+  // The handles through which the owners of these locks have locked, in ascending order.
+  std::vector<LockedHandle> handles_of(const std::vector<LegacyLock>& locks) const;
+  void note_lock_loss(const LockedHandle& lock, bool stop_holders);
   std::vector<LockedHandle> lost_locks() const;  // whose holders are or will be stopped
   void note_stopped(const StoppedHolders& holders);
 

@@ -57,6 +57,7 @@ OpenReferences::ErasedWitnesses OpenReferences::erase_witnesses(Ino ino) {
       withdraw(ino);
       continue;
     }
+    if (const auto epoch = meta::decode_hold(value)) erased.epochs.emplace_back(node, *epoch);
     // That node may have joined again and stored a new reference.
     const meta::Txn unless_replaced{
         .compares = {{.target = meta::Compare::Target::kValue, .key = key, .value = value}},

@@ -49,6 +49,7 @@ class OpenReferences {
   struct ErasedWitnesses {
     Epoch own;      // of this node's witness; 0: there was none
     StepNo others;  // that deletes those of other nodes; 0: there were none
+    std::vector<std::pair<NodeName, Epoch>> epochs;  // of those
   };
   ErasedWitnesses erase_witnesses(Ino ino);  // under the exclusive lock
 

@@ -30,9 +30,11 @@ struct EndedEpoch {
   // Handles, locks and earlier losses. `files` lists the inodes that the changes concern.
   Legacy legacy;
   bool locks_known = true;  // false: the journal had no room for all of them
+  LockOrigins lock_origins;
 
   // The acknowledged changes that may not have committed.
   std::vector<meta::KeptStep> steps;
+  std::map<StepNo, ProcessRef> step_authors;  // the daemon has made the other steps
   std::deque<UncommittedWrite> writes;
   std::map<Ino, Place> places;
   // The locks under which they may have been made. Empty if the changes must not be repeated.

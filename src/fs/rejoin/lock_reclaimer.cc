@@ -1,6 +1,7 @@
 #include "fs/rejoin/lock_reclaimer.h"
 
 #include <algorithm>
+#include <tuple>
 #include <utility>
 #include <vector>
 
@@ -15,21 +16,40 @@ constexpr std::uint64_t kReleasedOwner = 0;
 }  // namespace
 
 LockReclaimer::LockReclaimer(const Deps& deps, const EndedEpoch& ended, InodeVersions& versions)
-    : d_(deps), versions_(versions), all_proven_(ended.locks_known) {
-  std::set<std::uint64_t> owners;
-  for (const LockOwner& owner : ended.legacy.lock_owners) owners.insert(owner.owner);
-  // Without a descriptor, no close would release the lock.
-  for (const LegacyLock& held : ended.legacy.locks)
-    if (owners.contains(held.lock.owner)) files_[held.ino].claim.held.push_back(held.lock);
-  for (const ReleasedLocks& released : ended.released.value_or(std::vector<ReleasedLocks>{})) {
-    File& file = files_[released.ino];
-    file.deleted_here = released.file_deleted;
-    for (const std::optional<LockRequest>& lock : {released.flock, released.posix})
-      if (lock) file.claim.released.emplace_back(*lock).owner = kReleasedOwner;
-  }
+    : d_(deps), versions_(versions) {
+  claim_held(ended);
+  if (ended.released) claim_released(*ended.released);
   for (auto& [ino, file] : files_) {
     file.claim.epoch = ended.epoch;
     file.claim.epoch_end = versions.epoch_end();
+  }
+}
+
+void LockReclaimer::claim_held(const EndedEpoch& ended) {
+  // Without a descriptor, no close would release the lock.
+  for (const LockedHandle& locked : d_.opens.handles_of(ended.legacy.locks))
+    for (const LockedHandle::Owner& owner : locked.owners) {
+      LockOrigin& origin = files_[locked.ino].claim.origins[owner.id];
+      const auto known = ended.lock_origins.find({locked.ino, owner.id});
+      if (known != ended.lock_origins.end()) origin = known->second;
+      origin.handle = locked.handle;  // a restarted process knows nothing else
+    }
+  for (const auto& [ino, lock] : ended.legacy.locks)
+    if (files_.contains(ino) && files_.at(ino).claim.origins.contains(lock.owner))
+      files_.at(ino).claim.held.push_back(lock);
+}
+
+void LockReclaimer::claim_released(const std::vector<ReleasedLocks>& all) {
+  using Key = std::tuple<Ino, LockRequest::Kind, LockRequest::Type, std::uint64_t, std::uint64_t>;
+  std::map<Key, std::size_t> positions;
+  for (const ReleasedLocks& released : all) {
+    File& file = files_[released.ino];
+    file.deleted_here = released.file_deleted;
+    const LockRequest& lock = released.lock;
+    const auto [position, is_new] = positions.try_emplace(
+        {released.ino, lock.kind, lock.type, lock.start, lock.end}, file.claim.released.size());
+    if (is_new) file.claim.released.emplace_back(lock).owner = kReleasedOwner;
+    file.released.emplace_back(position->second, &released);
   }
 }
 
@@ -62,6 +82,10 @@ Result<void> LockReclaimer::reclaim_created(Ino ino) {
   return {};
 }
 
+void LockReclaimer::give_up_created() {
+  for (const Ino ino : std::exchange(awaited_, {})) conclude(ino, files_.at(ino));
+}
+
 Result<void> LockReclaimer::reclaim(Ino ino, File& file) {
   const auto proofs = d_.advisory.reclaim(ino, file.claim);
   if (!proofs && ends_rejoin(proofs.error())) return proofs.error();
@@ -81,24 +105,25 @@ Result<void> LockReclaimer::consult_history(Ino ino, File& file) {
 }
 
 void LockReclaimer::conclude(Ino ino, const File& file) {
-  if (!file.claim.released.empty() && file.proofs.released != Proof::kProven) {
-    if (std::exchange(all_proven_, false))
-      ETCFS_LOG_INFO("not repeating further changes: another node may have locked a file meanwhile",
-                     log::field("ino", ino.v));
-  }
+  const std::size_t before = unproven_.size();
+  for (const auto& [position, released] : file.released)
+    if (file.proofs.released != Proof::kProven || file.proofs.contested.contains(position))
+      unproven_.push_back({LockedHandle::Owner::of(released->lock), released->origin});
+  if (before == 0 && !unproven_.empty())
+    ETCFS_LOG_INFO("another node may have had a lock that was released before the fence",
+                   log::field("ino", ino.v));
   for (const LockRequest& lock : file.claim.held) {
     if (file.proofs.held == Proof::kProven && !file.proofs.lost_owners.contains(lock.owner))
       continue;
-    all_proven_ = false;
-    lost_.emplace(ino, lock.owner);
+    if (lost_.emplace(ino, lock.owner).second)
+      unproven_.push_back({LockedHandle::Owner::of(lock), file.claim.origins.at(lock.owner)});
     d_.advisory.drop_owner(ino, lock.kind, lock.owner);
   }
 }
 
 LockReclaimer::Owners LockReclaimer::finish() {
+  give_up_created();
   for (const auto& [ino, file] : files_) {
-    if (awaited_.contains(ino))
-      for (const LockRequest& lock : file.claim.held) lost_.emplace(ino, lock.owner);
     for (const LockRequest& lock : file.claim.released)
       d_.advisory.drop_owner(ino, lock.kind, lock.owner);
   }

@@ -10,6 +10,7 @@
 #include "fs/advisory/advisory.h"
 #include "fs/rejoin/ended_epoch.h"
 #include "fs/rejoin/inode_versions.h"
+#include "fs/rejoin/lock_coverage.h"
 
 namespace etcfs::fs {
 
@@ -18,6 +19,7 @@ class LockReclaimer {
   struct Deps {
     Lifecycle& lifecycle;
     Advisory& advisory;
+    const OpenFileTable& opens;
   };
   using Owners = std::set<std::pair<Ino, std::uint64_t>>;
 
@@ -26,9 +28,9 @@ class LockReclaimer {
   // Covers all files but those that an uncommitted step creates.
   Result<void> reclaim_existing(const std::set<Ino>& created);
   Result<void> reclaim_created(Ino ino);  // right after its creation was repeated
-  // True if no lock has failed so far.
-  bool all_proven() const { return all_proven_; }
-  bool awaits_files() const { return !awaited_.empty(); }
+  void give_up_created();                 // no further creation will be repeated
+  // The locks that have turned out to lack a proof since the last call.
+  std::vector<UnprovenLock> take_unproven() { return std::exchange(unproven_, {}); }
   // Unlocks the released locks again. Returns the owners whose held locks are lost.
   Owners finish();
 
@@ -36,10 +38,14 @@ class LockReclaimer {
   using Proof = Advisory::Proof;
   struct File {
     Advisory::Claim claim;
+    // Each released lock, with the position of its equal in the claim.
+    std::vector<std::pair<std::size_t, const ReleasedLocks*>> released;
     bool deleted_here = false;
     Advisory::Proofs proofs;
   };
 
+  void claim_held(const EndedEpoch& ended);
+  void claim_released(const std::vector<ReleasedLocks>& all);
   Result<void> reclaim(Ino ino, File& file);
   Result<void> consult_history(Ino ino, File& file);
   void conclude(Ino ino, const File& file);
@@ -49,7 +55,7 @@ class LockReclaimer {
   std::map<Ino, File> files_;
   std::set<Ino> awaited_;
   Owners lost_;
-  bool all_proven_;
+  std::vector<UnprovenLock> unproven_;
 };
 
 }  // namespace etcfs::fs

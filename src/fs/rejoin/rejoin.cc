@@ -57,6 +57,12 @@ bool destroys_data(const UncommittedWrite& write) {
   return write.clears || (write.file.cut != UINT64_MAX && write.file.segments.empty());
 }
 
+Time last_change(const UncommittedWrite& write) {
+  Time last{};
+  for (const Authors::Author& author : write.authors.all()) last = std::max(last, author.last);
+  return last;
+}
+
 // The name that the change takes from the inode by moving, replacing or removing it. Null if none.
 const TreeChange::EntryChange* entry_taken_from(const TreeChange& change,
                                                 const TreeChange::InodeChange& inode) {
@@ -81,11 +87,19 @@ Rejoin::Rejoin(const Deps& deps, const EndedEpoch& ended)
     : d_(deps),
       ended_(ended),
       versions_(deps.versions, ended.end.value_or(EndedEpoch::End{}).revision),
-      locks_(deps.locks, ended, versions_) {
+      locks_(deps.locks, ended, versions_),
+      coverage_(deps.processes, deps.opens) {
+  for (const OpenDescriptor& open : ended.legacy.open)
+    if (open.failed) d_.stopper.note_old_failure(open.handle);
   const StepNo committed = ended.end.value_or(EndedEpoch::End{}).committed;
   for (const meta::KeptStep& kept : ended.steps) {
     if (kept.number <= committed) continue;
     TreeChange change = TreeChange::of(d_.versions.keys, kept);
+    if (const auto author = ended.step_authors.find(kept.number);
+        author != ended.step_authors.end())
+      change.authors.add(author->second, change.at, change.at);
+    else if (!change.entries.empty())
+      change.authors.add(nullptr, change.at, change.at);
     for (const TreeChange::InodeChange& inode : change.inodes)
       if (inode.created) created_.insert(inode.ino);
     if (!change.inodes.empty()) changes_.push_back(std::move(change));
@@ -127,8 +141,10 @@ Result<RejoinLosses> Rejoin::run() {
 
   erase_invisible(changes_, versions_);
   ETCFS_CHECK(locks_.reclaim_existing(created_));
-  if (ended_.released && locks_.all_proven()) ETCFS_CHECK(replay());
-  discard_rest();
+  if (ended_.released && ended_.locks_known)
+    ETCFS_CHECK(replay());
+  else
+    discard_all();
   // A file whose writeback fails stays dirty, and its descriptors report that.
   if (const auto written = d_.io.sync_all(); !written && ends_rejoin(written.error()))
     return written.error();
@@ -157,27 +173,52 @@ Result<RejoinLosses> Rejoin::run() {
 // Changes of names stop at the first loss, as they would at a crash. Changes of one file have no
 // order across files, and go on unless they may have been made under a lock that is lost.
 Result<void> Rejoin::replay() {
-  const auto may_go_on = [this] {
-    return locks_.all_proven() && (lost_.empty() || !locks_.awaits_files());
-  };
-  for (; next_change_ < changes_.size() && may_go_on(); ++next_change_) {
-    const TreeChange& change = changes_[next_change_];
+  for (const TreeChange& change : changes_) {
     ETCFS_CHECK(replay_writes(change.step));
-    if (!may_go_on()) break;
     if (change.forwarded) {
       skip(change);
       continue;
     }
-    const bool allowed = lost_.empty() || change.concerns_one_file();
-    const Result<void> done = allowed ? replay_change(change) : Reason::kExists;
+    update_coverage();
+    // A writeback's step has the times of its data, which bring their own if they are repeated.
+    const TreeChange::InodeChange& first = change.inodes.front();
+    if (change.authors.all().empty() && change.concerns_one_file() && first.record &&
+        covered_data_.contains(first.ino))
+      continue;
+    if (is_covered(change) || (follows_loss(change.at) && !change.concerns_one_file())) {
+      discard(change);
+      continue;
+    }
+    const Result<void> done = replay_change(change);
     if (!done && ends_rejoin(done.error())) return done;
-    if (!done && lost_.empty()) log_first_conflict(change.inodes.front().ino, done.error());
+    if (!done && lost_.empty()) log_first_conflict(first.ino, done.error());
     if (!done) discard(change);
   }
-  if (may_go_on()) ETCFS_CHECK(replay_writes(StepNo{}));
+  ETCFS_CHECK(replay_writes(StepNo{}));
   // Not earlier, because a later step may link such a file.
   for (const Ino ino : unnamed_) d_.steps.reaper.enqueue(ino);
   return {};
+}
+
+// Data waits in the buffer, so a covered write can be older than the steps that precede it here.
+void Rejoin::update_coverage() {
+  if (!lost_.empty()) locks_.give_up_created();
+  const std::vector<UnprovenLock> unproven = locks_.take_unproven();
+  if (unproven.empty()) return;
+  coverage_.add(unproven);
+  for (const UncommittedWrite* write : std::span(writes_).subspan(next_write_)) {
+    const std::optional<Time> covered = coverage_.first_covered(write->authors);
+    if (!covered || is_forwarded(*write)) continue;
+    covered_data_.insert(write->file.ino);
+    first_covered_write_ = std::min(first_covered_write_, *covered);
+  }
+}
+
+bool Rejoin::is_covered(const TreeChange& change) {
+  if (change.concerns_one_file() && covered_records_.contains(change.inodes[0].ino)) return true;
+  if (!coverage_.first_covered(change.authors)) return false;
+  if (change.concerns_one_file()) covered_records_.insert(change.inodes[0].ino);
+  return true;
 }
 
 Result<void> Rejoin::replay_change(const TreeChange& change) {
@@ -198,14 +239,19 @@ Result<void> Rejoin::replay_writes(StepNo before) {
   for (; next_write_ < writes_.size() && due(); ++next_write_) {
     const UncommittedWrite& write = *writes_[next_write_];
     if (is_forwarded(write)) skipped_.insert(write.file.ino);
-    if (is_forwarded(write) || incomplete_.contains(write.file.ino)) continue;
+    if (is_forwarded(write)) continue;
+    update_coverage();
+    if (incomplete_.contains(write.file.ino) || coverage_.first_covered(write.authors)) {
+      discard(write);
+      continue;
+    }
     const Result<void> done = replay_write(write);
     if (!done && ends_rejoin(done.error())) return done.error();
     const bool unused =
         write.unnamed && !d_.opens.is_open(write.file.ino) && !skipped_.contains(write.file.ino);
     if (done || unused) continue;
     if (lost_.empty()) log_first_conflict(write.file.ino, done.error());
-    note_lost(write.file.ino, true);
+    discard(write);
   }
   return {};
 }
@@ -214,7 +260,7 @@ Result<void> Rejoin::replay_write(const UncommittedWrite& write) {
   if (write.kind != UncommittedWrite::Kind::kRepeatable) return Reason::kIo;
   if (skipped_.contains(write.file.ino)) return Reason::kExists;
   // The program may have copied or moved that data with the change that is lost.
-  if (!lost_.empty() && destroys_data(write)) return Reason::kIo;
+  if (follows_loss(last_change(write)) && destroys_data(write)) return Reason::kIo;
   ETCFS_TRY(const InodeRef file, d_.steps.runner.regular_for_change(write.file.ino));
   ETCFS_CHECK(d_.steps.runner.access().may_change(file->rec().volume));
   const VolumeAccess::Change change(d_.steps.runner.access(), file->rec().volume);
@@ -226,10 +272,15 @@ Result<void> Rejoin::replay_write(const UncommittedWrite& write) {
   return d_.io.allocate(file, *write.allocation);  // the file's next write has the size
 }
 
-void Rejoin::discard_rest() {
-  for (const UncommittedWrite* write : std::span(writes_).subspan(next_write_))
-    if (!is_forwarded(*write)) note_lost(write->file.ino, true);
-  for (const TreeChange& change : std::span(changes_).subspan(next_change_)) {
+void Rejoin::discard(const UncommittedWrite& write) {
+  note_lost(write.file.ino, true);
+  d_.stopper.note_discarded(write.authors);
+}
+
+void Rejoin::discard_all() {
+  for (const UncommittedWrite* write : writes_)
+    if (!is_forwarded(*write)) discard(*write);
+  for (const TreeChange& change : changes_) {
     if (change.forwarded)
       skip(change);
     else
@@ -248,6 +299,7 @@ void Rejoin::skip(const TreeChange& change) {
 // A file that has only lost a new name is still complete under its old one. One that should have
 // been removed or replaced is not what a program expects under its name.
 void Rejoin::discard(const TreeChange& change) {
+  d_.stopper.note_discarded(change.authors);
   for (const TreeChange::InodeChange& inode : change.inodes) {
     const auto names_it = [&](const TreeChange::EntryChange& entry) {
       return entry.record && entry.record->ino == inode.ino;
@@ -281,13 +333,14 @@ void Rejoin::note_lost(Ino ino, bool incomplete) {
 }
 
 std::size_t Rejoin::report_lost_locks(const LockReclaimer::Owners& lost) {
-  std::set<Handle> handles;
-  for (const LockOwner& owner : ended_.legacy.lock_owners) {
-    const OpenFile* file = d_.opens.file(owner.handle);
-    if (file && (!ended_.locks_known || lost.contains({file->ino, owner.owner})))
-      handles.insert(owner.handle);
-  }
-  for (const Handle handle : handles) d_.opens.note_lock_loss(handle, d_.stop_lock_holders);
+  std::vector<LegacyLock> locks = ended_.legacy.locks;
+  std::erase_if(locks, [&](const LegacyLock& l) { return !lost.contains({l.ino, l.lock.owner}); });
+  if (!ended_.locks_known)
+    for (const LockOwner& owner : ended_.legacy.lock_owners)
+      if (const OpenFile* file = d_.opens.file(owner.handle))
+        locks.push_back({file->ino, {.owner = owner.owner}});
+  const std::vector<LockedHandle> handles = d_.opens.handles_of(locks);
+  for (const LockedHandle& handle : handles) d_.opens.note_lock_loss(handle, d_.stop_lock_holders);
   log_lost_locks(ended_, lost);
   return handles.size();
 }

@@ -8,6 +8,7 @@
 
 #include "fs/durability/losses.h"
 #include "fs/rejoin/ended_epoch.h"
+#include "fs/rejoin/holder_stopper.h"
 #include "fs/rejoin/lock_reclaimer.h"
 #include "fs/rejoin/step_replayer.h"
 #include "fs/request/reply_cache.h"
@@ -24,6 +25,8 @@ class Rejoin {
     FileIo& io;
     OpenFileTable& opens;
     ReplyCache& reply_cache;
+    HolderStopper& stopper;
+    Processes* processes;  // may be null
     bool stop_lock_holders;
   };
   Rejoin(const Deps& deps, const EndedEpoch& ended);
@@ -34,10 +37,14 @@ class Rejoin {
  private:
   Result<void> erase_reclaiming();
   Result<void> replay();
+  void update_coverage();
+  bool follows_loss(Time at) const { return !lost_.empty() || at >= first_covered_write_; }
+  bool is_covered(const TreeChange& change);
   Result<void> replay_change(const TreeChange& change);
   Result<void> replay_writes(StepNo before);  // 0: all
   Result<void> replay_write(const UncommittedWrite& write);
-  void discard_rest();
+  void discard_all();
+  void discard(const UncommittedWrite& write);
   void discard(const TreeChange& change);
   void skip(const TreeChange& change);
   void note_lost(Ino ino, bool incomplete);
@@ -48,9 +55,13 @@ class Rejoin {
   const EndedEpoch& ended_;
   InodeVersions versions_;
   LockReclaimer locks_;
+  LockCoverage coverage_;
+  std::set<Ino> covered_data_;  // these have a covered write
+  Time first_covered_write_ = Time::max();
+  std::set<Ino> covered_records_;  // later records of these contain a covered change
   std::vector<TreeChange> changes_;
   std::vector<const UncommittedWrite*> writes_;
-  std::size_t next_change_ = 0, next_write_ = 0;
+  std::size_t next_write_ = 0;
   std::vector<Ino> unnamed_;  // created with O_TMPFILE
   std::set<Ino> created_, lost_;
   std::set<Ino> skipped_;  // later records of these contain a forwarded change that was left out

@@ -28,7 +28,7 @@ void copy_attributes(const meta::Inode& from, meta::Inode& to) {
 }  // namespace
 
 TreeChange TreeChange::of(const meta::Keys& keys, const meta::KeptStep& kept) {
-  TreeChange change{.step = kept.number};
+  TreeChange change{.step = kept.number, .at = kept.appended};
   const auto decode = [&](const meta::Mutation& mutation, auto decoder, auto& into) {
     if (!mutation.value) return;
     auto record = decoder(*mutation.value);

@@ -41,6 +41,8 @@ struct TreeChange {
   VolumeId volume;         // whose usage it changes, if any
   bool repeatable = true;  // false: it also changes a volume or a snapshot
   bool forwarded = false;  // its sender has had no reply, and repeats it
+  Time at{};
+  Authors authors;  // none: it is a writeback or a cleanup
 };
 
 class StepReplayer {

@@ -5,6 +5,7 @@
 #include <utility>
 
 #include "fs/cache/family.h"
+#include "fs/store/step_authors.h"
 
 namespace etcfs::fs {
 
@@ -104,7 +105,9 @@ void Transaction::finish() {
 
 StepNo Transaction::commit() {
   finish();
-  return store_.stream.append(std::move(step_));
+  const StepNo step = store_.stream.append(std::move(step_));
+  if (store_.authors) store_.authors->note(step);
+  return step;
 }
 
 std::vector<meta::Mutation> Transaction::take_mutations() {

@@ -26,6 +26,7 @@ namespace etcfs::fs {
 
 struct DirEntry;
 struct FamilyState;
+class StepAuthors;
 
 template <class Value>
 struct Change {
@@ -54,6 +55,7 @@ struct RecordStore {
   meta::CommitStream& stream;
   RecordObserver* observer = nullptr;
   UnmapHints* hints = nullptr;
+  StepAuthors* authors = nullptr;  // only for the changes that programs ask for
 };
 
 class Transaction {

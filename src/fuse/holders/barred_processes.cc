@@ -7,10 +7,16 @@
 #include <algorithm>
 #include <cerrno>
 #include <csignal>
-#include <filesystem>
-#include <string>
 
 namespace etcfs::fuse {
+namespace {
+
+bool is_reaped(int pidfd) {
+  return pidfd >= 0 && ::syscall(SYS_pidfd_send_signal, pidfd, 0, nullptr, 0) != 0 &&
+         errno == ESRCH;
+}
+
+}  // namespace
 
 BarredProcesses::~BarredProcesses() {
   for (const auto& [pid, process] : processes_) ::close(process.pidfd);
@@ -29,18 +35,19 @@ bool BarredProcesses::add(int pid) {
   if (pidfd < 0 && errno == ESRCH) return false;
   Process& process = processes_[pid];
   process.pidfd = pidfd;
-  std::error_code error;
-  for (std::filesystem::directory_iterator thread("/proc/" + std::to_string(pid) + "/task", error),
-       end;
-       !error && thread != end; thread.increment(error))
-    process.threads.insert(std::stoi(thread->path().filename()));
+  process.threads.insert(pid);
   if (processes_.size() < MemoryFile::kMaxBarredProcesses)
     process.kept.put(memory_, MemoryFile::Table::kBarredProcesses,
                      {static_cast<std::uint64_t>(pid)});
   return true;
 }
 
+void BarredProcesses::add_threads(int pid, const std::set<int>& threads) {
+  if (contains(pid)) processes_.at(pid).threads.insert(threads.begin(), threads.end());
+}
+
 bool BarredProcesses::kill(int pid) {
+  if (!contains(pid)) return true;  // it has exited since
   const int pidfd = processes_.at(pid).pidfd;
   const long sent = pidfd < 0 ? ::kill(pid, SIGKILL)
                               : ::syscall(SYS_pidfd_send_signal, pidfd, SIGKILL, nullptr, 0);
@@ -49,17 +56,18 @@ bool BarredProcesses::kill(int pid) {
 }
 
 bool BarredProcesses::had_thread(int tid) const {
-  return std::ranges::any_of(processes_,
-                             [tid](const auto& item) { return item.second.threads.contains(tid); });
+  return std::ranges::any_of(processes_, [tid](const auto& item) {
+    const auto& [pid, process] = item;
+    if (process.threads.contains(tid)) return true;
+    return tid > 0 && (::syscall(SYS_tgkill, pid, tid, 0) == 0 || errno == EPERM) &&
+           !is_reaped(process.pidfd);
+  });
 }
 
 void BarredProcesses::forget_if_reused(int tid) {
   const auto found = std::ranges::find_if(
       processes_, [tid](const auto& item) { return item.second.threads.contains(tid); });
-  if (found == processes_.end() || found->second.pidfd < 0) return;
-  const bool reaped =
-      ::syscall(SYS_pidfd_send_signal, found->second.pidfd, 0, nullptr, 0) != 0 && errno == ESRCH;
-  if (!reaped || ::kill(tid, 0) != 0) return;
+  if (found == processes_.end() || !is_reaped(found->second.pidfd) || ::kill(tid, 0) != 0) return;
   ::close(found->second.pidfd);
   processes_.erase(found);
 }

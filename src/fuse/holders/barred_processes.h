@@ -19,11 +19,12 @@ class BarredProcesses {
   // Takes over the processes of `previous`. Both may be null.
   void open(MemoryFile* memory, const MemoryFile* previous);
 
-  bool add(int pid);   // false: it was barred already, or has exited
+  bool add(int pid);  // false: it was barred already, or has exited
+  void add_threads(int pid, const std::set<int>& threads);
   bool kill(int pid);  // one that was added
   bool empty() const { return processes_.empty(); }
   bool contains(int pid) const { return processes_.contains(pid); }
-  // Also true for a thread that has exited, whose asynchronous writes may still wait.
+  // Also true for an added thread that has exited, whose asynchronous writes may still wait.
   bool had_thread(int tid) const;
   // Forgets a reaped process if a new thread has the id of one of its threads.
   void forget_if_reused(int tid);

@@ -8,14 +8,13 @@
 #include <unistd.h>
 
 #include <cstring>
+#include <filesystem>
 #include <fstream>
 #include <map>
-#include <mutex>
 #include <optional>
 #include <sstream>
 
-#include "fuse/thread_pool.h"
-#include "rt/post_fd.h"
+#include "fuse/holders/lineage_reader.h"
 
 namespace etcfs::fuse {
 namespace {
@@ -61,66 +60,43 @@ int ask_handle(const std::string& device, FoundDescriptor& found) {
   const int fd = static_cast<int>(::syscall(SYS_pidfd_getfd, process, found.number, 0));
   ::close(process);
   if (fd >= 0 && inode_on(device, fd, "") == found.ino) ::ioctl(fd, kHandleIoctl, &found.handle);
+  struct flock test {};
+  test.l_type = F_WRLCK;
+  if (found.handle != 0 && ::fcntl(fd, F_OFD_GETLK, &test) == 0 && test.l_type == F_RDLCK)
+    found.ofd_owner =
+        static_cast<std::uint64_t>(test.l_len - 1) << 32 | static_cast<std::uint64_t>(test.l_start);
   return fd;
 }
 
 }  // namespace
 
-struct DescriptorSearch::Threads {
-  explicit Threads(rt::Runtime& r) : runtime(r) { pool.keep(rt::post_fd(r)); }
-
-  template <class T>
-  using Promise = std::shared_ptr<rt::Future<T>>;
-
-  // From a thread. The runtime may be gone by then.
-  template <class T>
-  void deliver(Promise<T> promise, T value) {
-    const std::lock_guard lock(mutex);
-    if (!closed)
-      runtime.post(
-          [promise = std::move(promise), value = std::move(value)] { promise->set(value); });
-  }
-
-  rt::Runtime& runtime;
-  ThreadPool pool{"holders", kMaxSearchThreads};
-  std::mutex mutex;
-  bool closed = false;  // guarded by mutex
-};
-
 DescriptorSearch::DescriptorSearch(rt::Runtime& runtime)
-    : threads_(std::make_shared<Threads>(runtime)) {}
-
-DescriptorSearch::~DescriptorSearch() {
-  const std::lock_guard lock(threads_->mutex);
-  threads_->closed = true;
-}
+    : threads_(runtime, "holders", kMaxSearchThreads) {}
 
 std::vector<FoundDescriptor> DescriptorSearch::list(std::set<int> pids) {
-  const auto result = std::make_shared<rt::Future<std::vector<FoundDescriptor>>>();
-  threads_->pool.submit([threads = threads_, device = device_, pids = std::move(pids), result] {
+  return threads_.call(kListTimeout, [device = device_, pids = std::move(pids)] {
     std::vector<FoundDescriptor> found;
     if (pids.empty()) list_descriptors(device, "/proc/[0-9]*/fd/*", found);
     for (const int pid : pids) list_descriptors(device, fmt::format("/proc/{}/fd/*", pid), found);
-    threads->deliver(result, std::move(found));
+    return found;
   });
-  if (!result->wait_until(rt::now() + kListTimeout)) return {};
-  return result->get();
 }
 
 void DescriptorSearch::ask_handles(std::vector<FoundDescriptor>& descriptors) {
   using Descriptors = std::vector<FoundDescriptor>;
   std::map<int, Descriptors> by_process;
   for (const FoundDescriptor& found : descriptors) by_process[found.pid].push_back(found);
-  std::map<int, Threads::Promise<Descriptors>> results;
+  std::map<int, std::shared_ptr<rt::Future<Descriptors>>> results;
   for (const auto& [pid, wanted] : by_process) {
     const auto result = results[pid] = std::make_shared<rt::Future<Descriptors>>();
-    threads_->pool.submit([threads = threads_, device = device_, asked = wanted, result]() mutable {
-      std::vector<int> borrowed;
-      for (FoundDescriptor& found : asked) borrowed.push_back(ask_handle(device, found));
-      threads->deliver(result, std::move(asked));
-      for (const int fd : borrowed)
-        if (fd >= 0) ::close(fd);
-    });
+    threads_.submit(
+        [device = device_, asked = wanted, result](ProcThreads::Mailbox& mailbox) mutable {
+          std::vector<int> borrowed;
+          for (FoundDescriptor& found : asked) borrowed.push_back(ask_handle(device, found));
+          mailbox.post([result, asked] { result->set(asked); });
+          for (const int fd : borrowed)
+            if (fd >= 0) ::close(fd);
+        });
   }
   descriptors.clear();
   const Time deadline = rt::now() + kAskTimeout;
@@ -131,8 +107,7 @@ void DescriptorSearch::ask_handles(std::vector<FoundDescriptor>& descriptors) {
 }
 
 std::vector<Ino> DescriptorSearch::shared_mappings(int pid) {
-  const auto result = std::make_shared<rt::Future<std::vector<Ino>>>();
-  threads_->pool.submit([threads = threads_, device = device_, pid, result] {
+  return threads_.call(kAskTimeout, [device = device_, pid] {
     std::vector<Ino> files;
     std::ifstream maps(fmt::format("/proc/{}/maps", pid));
     for (std::string line; std::getline(maps, line);) {
@@ -146,9 +121,25 @@ std::vector<Ino> DescriptorSearch::shared_mappings(int pid) {
       if (access.ends_with('s') && fmt::format("{}:{}", major, minor) == device)
         files.push_back(ino);
     }
-    threads->deliver(result, std::move(files));
+    return files;
   });
-  return result->wait_until(rt::now() + kAskTimeout) ? result->get() : std::vector<Ino>();
+}
+
+ProcessDetails DescriptorSearch::details(int pid, int descriptor) {
+  return threads_.call(kAskTimeout, [directory = fmt::format("/proc/{}/", pid), descriptor] {
+    ProcessDetails out;
+    std::error_code error;
+    std::getline(std::ifstream(directory + "comm"), out.command);
+    out.path = std::filesystem::read_symlink(directory + "fd/" + std::to_string(descriptor), error);
+    for (std::filesystem::directory_iterator thread(directory + "task", error), end;
+         !error && thread != end; thread.increment(error))
+      out.threads.insert(std::stoi(thread->path().filename()));
+    return out;
+  });
+}
+
+int DescriptorSearch::process_of(int thread) {
+  return threads_.call(kAskTimeout, [thread] { return read_process_id(thread); });
 }
 
 }  // namespace etcfs::fuse

@@ -4,8 +4,6 @@
 
 #include "base/log.h"
 #include "base/metrics.h"
-#include "fuse/caller_info.h"
-#include "meta/schema/volumes.h"
 
 namespace etcfs::fuse {
 namespace {
@@ -21,19 +19,22 @@ fs::StoppedHolders LockHolders::stop(const std::vector<fs::LockedHandle>& locks,
   std::set<fs::Handle> unfound;
   for (const fs::LockedHandle& lock : locks) {
     lost_[lock.handle] = lock.ino;
+    spared_.erase(lock.handle);
     if (lock.holders_pending) unfound.insert(lock.handle);
   }
   cleared_.clear();
   fs::StoppedHolders stopped;
+  fs::DescriptorsByHandle seen;  // includes the owners of POSIX locks after their death
   // A holder may fork between the search and the signal. One that lives on meets bars().
   for (bool again = !unfound.empty(); std::exchange(again, false);) {
-    for (const FoundDescriptor& holder : find_holders({})) {
-      unfound.erase(holder.handle);
-      if (holder.handle == 0 || !barred_.add(holder.pid)) continue;
-      stop_process(holder, stopped);
-      again = policy_ == LostLocks::kKill;
+    for (const auto& [handle, sharers] : processes_.descriptors(lost_)) {
+      unfound.erase(handle);
+      seen[handle].insert(seen[handle].end(), sharers.begin(), sharers.end());
     }
+    for (const fs::LockedHandle& lock : locks)
+      if (stop_holders(lock, seen[lock.handle], stopped)) again = policy_ == LostLocks::kKill;
   }
+  stopped.spared = spared_;
   for (const Time deadline = rt::now() + kExitPatience;; rt::sleep_for(kExitPoll)) {
     std::erase_if(unfound, is_closing);
     if (unfound.empty() || rt::now() >= deadline) break;
@@ -51,56 +52,65 @@ fs::StoppedHolders LockHolders::stop(const std::vector<fs::LockedHandle>& locks,
   return stopped;
 }
 
-// Includes the descriptors of those files whose handle is unknown.
-LockHolders::Descriptors LockHolders::find_holders(std::set<int> pids) {
-  Descriptors found = search_.list(std::move(pids));
-  std::set<Ino> files;
-  for (const auto& [handle, ino] : lost_) files.insert(ino);
-  // /proc shows another inode number for a file in a snapshot.
-  if (std::ranges::none_of(files, [](Ino ino) { return meta::in_snapshots(ino); }))
-    std::erase_if(found, [&](const FoundDescriptor& d) { return !files.contains(d.ino); });
-  search_.ask_handles(found);
-  std::erase_if(found, [this](const FoundDescriptor& d) {
-    return d.handle != 0 && !lost_.contains(d.handle);
-  });
-  return found;
+bool LockHolders::stop_holders(const fs::LockedHandle& lock,
+                               std::span<const fs::ProcessDescriptor> sharers,
+                               fs::StoppedHolders& stopped) {
+  const std::vector<fs::ProcessDescriptor> holders = fs::holders_of(lock.owners, sharers);
+  if (holders.size() < sharers.size()) spared_.insert(lock.handle);
+  bool any = false;
+  for (const fs::ProcessDescriptor& holder : holders)
+    any |= stop_process(holder, lock.ino, stopped);
+  return any;
 }
 
-void LockHolders::stop_process(const FoundDescriptor& holder, fs::StoppedHolders& stopped) {
-  const std::string command = command_name(holder.pid);
-  const std::string path = descriptor_path(holder.pid, holder.number);
-  Descriptors writers = search_.list({holder.pid});
+bool LockHolders::stop_process(const fs::ProcessDescriptor& holder, Ino file,
+                               fs::StoppedHolders& stopped) {
+  barred_.forget_if_reused(holder.pid);
+  if (!barred_.add(holder.pid)) return false;
+  cleared_.clear();
+  const ProcessDetails details = search_.details(holder.pid, holder.number);
+  barred_.add_threads(holder.pid, details.threads);
+  std::vector<FoundDescriptor> writers = search_.list({holder.pid});
   std::erase_if(writers, [](const FoundDescriptor& d) { return !d.writes; });
   const bool killed = policy_ == LostLocks::kKill && barred_.kill(holder.pid);
   ETCFS_LOG_ERROR(killed ? "killed a process whose advisory lock was lost"
                          : "a process has lost its advisory lock, and its changes fail from now on",
-                  log::field("pid", holder.pid), log::field("command", command),
-                  log::field("ino", holder.ino.v), log::field("path", path));
+                  log::field("pid", holder.pid), log::field("command", details.command),
+                  log::field("ino", file.v), log::field("path", details.path));
   metrics::add(killed ? metrics::Counter::kHoldersKilled : metrics::Counter::kHoldersBarred);
+  (killed ? stopped.killed : stopped.barred).push_back(holder.pid);
   if (killed) {
     for (const FoundDescriptor& writer : writers) stopped.abandoned.push_back(writer.ino);
-    return;
+    return true;
   }
   search_.ask_handles(writers);
   for (const FoundDescriptor& writer : writers) stopped.handles.push_back(writer.handle);
   for (const Ino ino : search_.shared_mappings(holder.pid)) stopped.mapped.push_back(ino);
+  return true;
+}
+
+bool LockHolders::has_barred_ancestor(const fs::ProcessRef& process) const {
+  return !fs::is_identified(process) ||
+         std::ranges::any_of(process->lineage, [this](const fs::Process::Member& member) {
+           return barred_.contains(member.id.pid);
+         });
 }
 
 bool LockHolders::bars(int tid) {
-  barred_.forget_if_reused(tid);
-  if (barred_.had_thread(tid)) return true;
   forget_old_answers();
   if (tid == 0 || cleared_.contains(tid)) return false;
-  const int pid = process_of(tid);
-  if (pid == 0) return false;
-  barred_.forget_if_reused(pid);
-  if (barred_.contains(pid)) return true;
-  for (const FoundDescriptor& holder : lost_.empty() ? Descriptors() : find_holders({pid})) {
-    if (holder.handle == 0) continue;
-    fs::StoppedHolders inherited;  // from a process that was stopped, so they have failed already
-    if (barred_.add(pid)) stop_process(holder, inherited);
-    return true;
-  }
+  barred_.forget_if_reused(tid);
+  if (barred_.had_thread(tid)) return true;
+  const std::map<fs::Handle, Ino> lost = lost_;  // they may be closed during the search
+  if (const int pid = lost.empty() ? 0 : search_.process_of(tid); pid != 0)
+    for (const auto& [handle, own] : processes_.descriptors_of({pid}, lost)) {
+      if (!lost_.contains(handle)) continue;
+      if (spared_.contains(handle) && !has_barred_ancestor(own.front().process)) continue;
+      fs::StoppedHolders inherited;  // from a process that was stopped, so they have failed already
+      stop_process(own.front(), lost.at(handle), inherited);
+      return true;
+    }
+  if (barred_.had_thread(tid)) return true;  // since the search began
   cleared_.insert(tid);
   return false;
 }
@@ -110,6 +120,8 @@ void LockHolders::forget_old_answers() {
   next_cleanup_ = rt::now() + kCleanupInterval;
   cleared_.clear();
   barred_.forget_exited();
+  if (barred_.empty())
+    for (const fs::Handle handle : std::exchange(spared_, {})) lost_.erase(handle);
 }
 
 }  // namespace etcfs::fuse

@@ -1,5 +1,5 @@
-// LockHolders stops the processes that hold an advisory lock which this node has lost, and those
-// that share its descriptor (docs/architecture/rejoin.md).
+// LockHolders stops the processes that hold an advisory lock which this node has lost
+// (docs/architecture/rejoin.md).
 #pragma once
 
 #include <functional>
@@ -12,15 +12,18 @@
 #include "fuse/holders/barred_processes.h"
 #include "fuse/holders/descriptor_search.h"
 #include "fuse/holders/lost_locks.h"
+#include "fuse/holders/process_table.h"
 
 namespace etcfs::fuse {
 
 class LockHolders {
  public:
-  LockHolders(rt::Runtime& runtime, LostLocks policy) : policy_(policy), search_(runtime) {}
+  LockHolders(rt::Runtime& runtime, LostLocks policy)
+      : policy_(policy), search_(runtime), processes_(runtime, search_) {}
 
   void open(MemoryFile* memory, const MemoryFile* previous) { barred_.open(memory, previous); }
   void set_mount(std::string device) { search_.set_mount(std::move(device)); }
+  fs::Processes& processes() { return processes_; }
 
   // Call this while the session runs but serves nothing. `is_closing` says whether the kernel has
   // begun to close a descriptor. Blocks.
@@ -32,19 +35,25 @@ class LockHolders {
   // Whether the thread must change nothing. Blocks to examine a process that it has not seen, which
   // may have inherited the descriptor since.
   bool bars(int tid);
-  void note_closed(fs::Handle handle) { lost_.erase(handle); }
+  void note_closed(fs::Handle handle) {
+    lost_.erase(handle);
+    spared_.erase(handle);
+  }
 
  private:
-  using Descriptors = std::vector<FoundDescriptor>;
-
-  Descriptors find_holders(std::set<int> pids);
-  void stop_process(const FoundDescriptor& holder, fs::StoppedHolders& stopped);
+  // Both return whether they have stopped a process that was not stopped before.
+  bool stop_holders(const fs::LockedHandle& lock, std::span<const fs::ProcessDescriptor> sharers,
+                    fs::StoppedHolders& stopped);
+  bool stop_process(const fs::ProcessDescriptor& holder, Ino file, fs::StoppedHolders& stopped);
+  bool has_barred_ancestor(const fs::ProcessRef& process) const;
   void forget_old_answers();
 
   const LostLocks policy_;
   DescriptorSearch search_;
+  ProcessTable processes_;
   BarredProcesses barred_;
   std::map<fs::Handle, Ino> lost_;  // until they are closed
+  std::set<fs::Handle> spared_;     // those that only descendants of a barred process must not use
   std::set<int> cleared_;           // threads that had none of them lately
   Time next_cleanup_{};
 };

@@ -24,6 +24,7 @@
 #include "block/device.h"
 #include "block/sum_table.h"
 #include "fs/cache/inode_state.h"
+#include "fs/durability/processes.h"
 
 namespace etcfs::fs {
 
@@ -100,6 +101,7 @@ struct WriteSet {
   bool truncates = false;                // a cut was pending when it was taken
   bool write_again = false;              // it failed, but the device works again
   Time changed_since = Time::max();      // see BufferedData
+  Authors authors;
   SegmentMap segments;
   std::map<std::uint64_t, NewSumBlock> sum_blocks;  // by the file block of slot 0
 
@@ -151,6 +153,7 @@ class BufferedData {
   Time listed_since() const { return listed_since_; }
   // Of the oldest change that no write set has taken.
   Time changed_since() const { return changed_since_; }
+  const Authors& authors() const { return authors_; }  // of the changes since then
   // With unstored times: of the first change of the timestamps that has not committed.
   Time times_since() const { return times_since_; }
 
@@ -163,6 +166,7 @@ class BufferedData {
   bool listed_ = false;
   std::list<InodeRef>::iterator place_;
   Time listed_since_{}, changed_since_ = Time::max(), times_since_{};
+  Authors authors_;
   Kept journaled_;  // the size, truncate and times, while something has not committed
 };
 

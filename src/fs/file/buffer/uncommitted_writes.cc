@@ -3,6 +3,8 @@
 #include <algorithm>
 #include <utility>
 
+#include "fs/lifecycle/request_context.h"
+
 namespace etcfs::fs {
 namespace {
 
@@ -45,7 +47,10 @@ void UncommittedWrites::add(const InodeState& inode, WriteSet& set, std::uint64_
   // An overwrite in place may need no step. It is durable unless an earlier step is missing.
   if (stream_.last_appended() == stream_.last_committed()) return;
   push(stream_.last_appended(), inode, set.segments,
-       {.file = {.size = size, .cut = cut}, .since = set.changed_since, .kind = kind});
+       {.file = {.size = size, .cut = cut},
+        .since = set.changed_since,
+        .kind = kind,
+        .authors = set.authors});
   drop_committed_soon();
 }
 
@@ -56,6 +61,8 @@ void UncommittedWrites::add(const InodeState& inode, const Allocation& allocatio
                      .allocation = allocation,
                      .since = rt::now(),
                      .unnamed = inode.rec().nlink == 0});
+  UncommittedWrite& write = writes_.back();
+  write.authors.add(RequestContext::current_author(), write.since, write.since);
   drop_committed_soon();
 }
 
@@ -66,13 +73,15 @@ void UncommittedWrites::add_dirty(InodeState& inode) {
   push(kNever, inode, data.buffered.salvage(),
        {.file = {.size = inode.size(), .cut = data.truncate.void_from()},
         .since = data.buffered.changed_since(),
-        .kind = kind_of(data.receipts, UINT64_MAX)});
+        .kind = kind_of(data.receipts, UINT64_MAX),
+        .authors = data.buffered.authors()});
 }
 
 void UncommittedWrites::push(StepNo step, const InodeState& inode, SegmentMap& segments,
                              UncommittedWrite write) {
   // The old extents still have the bytes of a relocation, so nothing is lost without it.
   if (write.since == Time::max() && write.file.cut == UINT64_MAX && only_moves(segments)) return;
+  if (write.authors.all().empty()) write.authors.add(nullptr, rt::now(), rt::now());
   write.step = step;
   write.unnamed = inode.rec().nlink == 0;
   write.file.ino = inode.ino;

@@ -30,6 +30,7 @@ struct UncommittedWrite {
   bool unnamed = false;                  // the file had no link
   bool clears = false;                   // see Segment
   Kind kind = Kind::kRepeatable;
+  Authors authors;
 };
 
 class UncommittedWrites {

@@ -6,6 +6,7 @@
 
 #include "fs/legacy.h"
 #include "fs/lifecycle/lifecycle.h"
+#include "fs/lifecycle/request_context.h"
 
 namespace etcfs::fs {
 namespace {
@@ -97,8 +98,10 @@ void WriteBuffer::unlist(InodeState& inode) {
 void WriteBuffer::touch(const InodeRef& inode, bool forwarded) {
   if (!forwarded) inode->data->receipts.note_own_change(inode->data->truncate.next_round());
   BufferedData& data = inode->data->buffered;
-  if (FileRecord(*inode).touch(wall_now())) data.times_since_ = rt::now();
-  if (data.changed_since_ == Time::max()) data.changed_since_ = rt::now();
+  const Time now = rt::now();
+  if (FileRecord(*inode).touch(wall_now())) data.times_since_ = now;
+  if (data.changed_since_ == Time::max()) data.changed_since_ = now;
+  data.authors_.add(RequestContext::current_author(), now, now);
   list(inode);
   journal(*inode);
 }
@@ -335,7 +338,9 @@ WriteSet& WriteBuffer::begin_write_set(const InodeRef& inode, std::uint64_t end,
   data.dirty_blocks_ -= taken;
   unlist(*inode);
   set.changed_since = data.changed_since_;
+  set.authors = data.authors_;
   set.whole = data.dirty_.empty();
+  if (set.whole) data.authors_.clear();
   if (data.dirty_.empty()) data.changed_since_ = Time::max();
   if (!data.dirty_.empty()) {  // the size must not cover the data that stays behind
     const std::uint64_t committed = std::min(inode->rec().size, truncate.void_from());
@@ -358,6 +363,7 @@ std::uint64_t WriteBuffer::redirty(InodeState& inode, const Segment& from, std::
                        [&](const auto& newer) { return find_segment(newer.segments, block); });
   };
   data.changed_since_ = std::min(data.changed_since_, data.sets_.front().changed_since);
+  data.authors_.add(data.sets_.front().authors);
   std::uint64_t total = 0;
   for (std::uint64_t b = first; b < end; ++b) {
     const std::uint64_t start = b;
@@ -396,6 +402,7 @@ void WriteBuffer::hold_back_later_sets(InodeState& inode, std::uint64_t end_bloc
 void WriteBuffer::abort_write_set(const InodeRef& inode, const WriteSet& oldest) {
   BufferedData& data = inode->data->buffered;
   data.changed_since_ = std::min(data.changed_since_, oldest.changed_since);
+  data.authors_.add(oldest.authors);
   inode->data->truncate.defer();
   inode->data->receipts.defer(inode->data->truncate.next_round());
   end_write_set(inode, oldest);

@@ -1,0 +1,72 @@
+// SimProcesses: the processes of a simulated host and their descriptors. It stands in for
+// fuse::ProcessTable and fuse::LockHolders.
+#pragma once
+
+#include <map>
+#include <set>
+
+#include "fs/durability/processes.h"
+#include "rt/rt.h"
+
+namespace etcfs::sim {
+
+class SimProcesses final : public fs::Processes {
+ public:
+  using Pid = std::int32_t;
+  static std::uint64_t ofd_owner(fs::Handle handle) { return ~handle; }
+
+  Pid fork(Pid parent = 0) {  // the child inherits all descriptors
+    Entry child = parent != 0 ? all_.at(parent) : Entry{};
+    fs::Process process = child.process ? *child.process : fs::Process{};
+    process.lineage.insert(process.lineage.begin(), {.id = {++last_, rt::now()}});
+    child.process = std::make_shared<fs::Process>(std::move(process));
+    all_[last_] = std::move(child);
+    return last_;
+  }
+  void exit(Pid pid) { all_.erase(pid); }  // sends no request
+  void note_open(Pid pid, fs::Handle handle) {
+    if (all_.contains(pid)) all_.at(pid).handles.insert(handle);
+  }
+  bool is_stopped(Pid pid) const { return stopped_.contains(pid); }
+  const std::set<Pid>& stopped() const { return stopped_; }
+  void use_eio() { kills_ = false; }
+
+  fs::StoppedHolders stop(const std::vector<fs::LockedHandle>& locks) {
+    fs::StoppedHolders out;
+    for (const fs::LockedHandle& lock : locks) {
+      const auto sharers = descriptors({{lock.handle, lock.ino}})[lock.handle];
+      const auto holders = fs::holders_of(lock.owners, sharers);
+      if (holders.size() < sharers.size()) out.spared.insert(lock.handle);
+      for (const fs::ProcessDescriptor& holder : holders)
+        if (stopped_.insert(holder.pid).second)
+          (kills_ ? out.killed : out.barred).push_back(holder.pid);
+    }
+    return out;
+  }
+
+  fs::ProcessRef identify(Pid thread) override {
+    return all_.contains(thread) ? all_.at(thread).process : nullptr;
+  }
+  void await(const fs::ProcessRef&, Nanos) override {}
+  fs::DescriptorsByHandle descriptors(const std::map<fs::Handle, Ino>& handles) override {
+    fs::DescriptorsByHandle out;
+    for (const auto& [pid, entry] : all_)
+      for (const fs::Handle handle : entry.handles)
+        if (handles.contains(handle))
+          out[handle].push_back({pid, entry.process, 0, ofd_owner(handle)});
+    return out;
+  }
+
+ private:
+  struct Entry {
+    fs::ProcessRef process;
+    std::set<fs::Handle> handles;  // includes closed ones, for which nobody asks
+  };
+
+  std::map<Pid, Entry> all_;
+  std::set<Pid> stopped_;
+  Pid last_ = 0;
+  bool kills_ = true;
+};
+
+}  // namespace etcfs::sim

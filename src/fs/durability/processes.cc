@@ -1,0 +1,79 @@
+#include "fs/durability/processes.h"
+
+#include <algorithm>
+#include <iterator>
+#include <utility>
+
+namespace etcfs::fs {
+namespace {
+
+constexpr std::size_t kMaxAuthors = 128;
+
+}  // namespace
+
+// The kernel gives an orphan to one of its ancestors, and forgets its real parent.
+bool may_descend(const ProcessRef& process, const ProcessRef& ancestor,
+                 const std::set<std::int32_t>& parents) {
+  if (!is_identified(process) || !is_identified(ancestor)) return true;
+  const auto& own = process->lineage;
+  const auto common = std::ranges::find_first_of(own, ancestor->lineage, {}, &Process::Member::id,
+                                                 &Process::Member::id);
+  const Process::Member& wanted = ancestor->lineage.front();
+  if (common != own.end() && common->id == wanted.id) return true;
+  if (common == own.begin() || (common != own.end() && parents.contains(common->id.pid)))
+    return false;
+  return std::any_of(own.begin(), common, [&](const Process::Member& member) {
+    return member.may_be_orphan && member.cgroup == wanted.cgroup &&
+           member.id.started >= wanted.id.started;
+  });
+}
+
+bool is_posix_owner(const LockedHandle::Owner& owner, std::span<const ProcessDescriptor> sharers) {
+  return owner.pid != 0 && std::ranges::any_of(sharers, [&](const ProcessDescriptor& sharer) {
+           return sharer.ofd_owner && *sharer.ofd_owner != owner.id;
+         });
+}
+
+std::vector<ProcessDescriptor> holders_of(std::span<const LockedHandle::Owner> owners,
+                                          std::span<const ProcessDescriptor> sharers) {
+  std::vector<ProcessRef> roots;
+  for (const LockedHandle::Owner& owner : owners) {
+    const auto own = std::ranges::find(sharers, owner.pid, &ProcessDescriptor::pid);
+    if (own != sharers.end() && is_posix_owner(owner, sharers)) roots.push_back(own->process);
+  }
+  if (owners.empty() || roots.size() < owners.size()) return {sharers.begin(), sharers.end()};
+  // A child of a sharer has the descriptor from that parent, even if that is a container's init.
+  std::set<std::int32_t> parents;
+  for (const ProcessDescriptor& sharer : sharers) parents.insert(sharer.pid);
+  std::vector<ProcessDescriptor> holders;
+  std::ranges::copy_if(sharers, std::back_inserter(holders), [&](const ProcessDescriptor& sharer) {
+    return std::ranges::any_of(
+        roots, [&](const ProcessRef& root) { return may_descend(sharer.process, root, parents); });
+  });
+  return holders;
+}
+
+void Authors::add(const ProcessRef& process, Time first, Time last) {
+  merge(process, first, last);
+  if (all_.size() <= kMaxAuthors) return;
+  // Threads that were new may have turned out to be of one process. The excess is unidentified.
+  for (const Author& author : std::exchange(all_, {}))
+    merge(all_.size() < kMaxAuthors / 2 ? author.process : nullptr, author.first, author.last);
+}
+
+void Authors::add(const Authors& others) {
+  for (const Author& author : others.all_) add(author.process, author.first, author.last);
+}
+
+void Authors::merge(const ProcessRef& process, Time first, Time last) {
+  const ProcessId id = id_of(process);
+  for (Author& author : all_) {
+    if (author.process != process && (id.pid == 0 || id_of(author.process) != id)) continue;
+    author.first = std::min(author.first, first);
+    author.last = std::max(author.last, last);
+    return;
+  }
+  all_.push_back({process, first, last});
+}
+
+}  // namespace etcfs::fs

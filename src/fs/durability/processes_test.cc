@@ -1,0 +1,43 @@
+#include "fs/durability/processes.h"
+
+#include <gtest/gtest.h>
+
+namespace etcfs::fs {
+namespace {
+
+// Processes start in the order of their ids.
+ProcessRef child_of(const ProcessRef& parent, std::int32_t pid, std::uint64_t cgroup = 0) {
+  Process process = parent ? *parent : Process{};
+  process.lineage.insert(process.lineage.begin(),
+                         Process::Member{{pid, Time(Nanos(pid))}, cgroup, id_of(parent).pid == 1});
+  return std::make_shared<Process>(process);
+}
+
+TEST(Processes, AnOrphanMayDescendFromAnOlderProcessOfItsCgroup) {
+  const ProcessRef init = child_of(nullptr, 1), shell = child_of(init, 5);
+  const ProcessRef holder = child_of(shell, 10), orphan = child_of(init, 11);
+  EXPECT_TRUE(may_descend(child_of(child_of(holder, 12), 13), holder));
+  EXPECT_TRUE(may_descend(child_of(orphan, 12), holder));
+  EXPECT_TRUE(may_descend(nullptr, holder));
+  EXPECT_FALSE(may_descend(orphan, holder, /*parents=*/{1}));
+  EXPECT_FALSE(may_descend(shell, holder));
+  EXPECT_FALSE(may_descend(child_of(shell, 12), holder));
+  EXPECT_FALSE(may_descend(child_of(child_of(init, 9), 12), holder));
+  EXPECT_FALSE(may_descend(child_of(init, 12, /*cgroup=*/7), holder));
+}
+
+TEST(Processes, ThreadsAreOneAuthorAndTooManyAuthorsAreUnidentified) {
+  Authors threads, processes;
+  for (int i = 1; i <= 129; ++i) {
+    threads.add(child_of(nullptr, 7), Time(Nanos(i)), Time(Nanos(i)));
+    processes.add(child_of(nullptr, i), Time(Nanos(i)), Time(Nanos(i)));
+  }
+  EXPECT_EQ(threads.all().size(), 1U);
+  ASSERT_EQ(processes.all().size(), 65U);
+  const Authors::Author& rest = processes.all().back();
+  EXPECT_FALSE(is_identified(rest.process));
+  EXPECT_TRUE(rest.first == Time(Nanos(65)) && rest.last == Time(Nanos(129)));
+}
+
+}  // namespace
+}  // namespace etcfs::fs

@@ -1,0 +1,41 @@
+// HolderStopper ends a rejoin. It has the holders of lost locks stopped, and then gives up the
+// locks whose holders cannot work any more, so that their standbys take over
+// (docs/architecture/rejoin.md).
+#pragma once
+
+#include <set>
+#include <vector>
+
+#include "fs/advisory/advisory.h"
+#include "fs/durability/processes.h"
+#include "fs/open/open_file_table.h"
+
+namespace etcfs::fs {
+
+class HolderStopper {
+ public:
+  struct Deps {
+    Processes* processes;  // may be null
+    OpenFileTable& opens;
+    Advisory& advisory;
+    bool stop_lock_holders;
+  };
+  explicit HolderStopper(const Deps& deps) : d_(deps) {}
+
+  void note_old_failure(Handle handle) { old_failures_.insert(handle); }  // from before this fence
+  void note_discarded(const Authors& authors);
+  // Blocks. False if the holder of some lost lock was not found.
+  bool run(const StopHolders& stop);
+
+ private:
+  std::vector<LegacyLock> find_useless_locks();
+  bool is_useless(std::span<const ProcessDescriptor> holders,
+                  const std::set<std::int32_t>& failing) const;
+
+  const Deps d_;
+  std::set<Handle> old_failures_;
+  std::set<ProcessId> lost_changes_;
+  std::set<std::int32_t> killed_, barred_;
+};
+
+}  // namespace etcfs::fs
