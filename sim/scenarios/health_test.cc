@@ -1,4 +1,7 @@
 // A node serves or gives way, and an outage of the device is a pause.
+#include <sstream>
+
+#include "ctl/verb.h"
 #include "daemon/node.h"
 #include "meta/schema/barred_epoch.h"
 #include "sim/host/sim_host.h"
@@ -194,6 +197,28 @@ TEST(Health, OverwriteIsNotRepeatedWithoutALease) {
         EXPECT_EQ(write.error(), 0);
       },
       /*in_place=*/true);
+}
+
+TEST(Health, FenceCommandNeedsNoCooperation) {
+  scenario({}, [](Cluster& c) {
+    Mount& a = c.mount("a");
+    a.kv().set_options({.watches_stall = true});  // it misses the request, and has no peer
+    c.etcd().set_observer([&](const meta::WatchEvent& event) {
+      const bool raised =
+          event.kv.key == c.keys().epoch("a") && event.kv.value == meta::encode_epoch(Epoch{2});
+      EXPECT_FALSE(raised && rt::now() < a.node().proven_until());
+    });
+    const auto verbs = ctl::declared_verbs();
+    const ctl::Verb& fence = *std::ranges::find(verbs, "fence", &ctl::Verb::name);
+    ASSERT_TRUE(fence.options.at(0).set("yes"));
+    ctl::Common common{.fs_name = "sim"};
+    common.operands = {"a"};
+    std::ostringstream out;
+    EXPECT_EQ(fence.run({c.add_node("shell").kv(), c.keys(), common, out, out}), 0) << out.str();
+    EXPECT_TRUE(a.host().fenced());
+    c.etcd().set_observer({});
+    a.crash();
+  });
 }
 
 // As if `etcfsctl fence` had died after its bar.

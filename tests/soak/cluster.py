@@ -8,16 +8,16 @@ import json
 import os
 import signal
 import subprocess
-import sys
 
 import testbed
 from state import NODES, STUCK_S
-from testbed import netbed, poll
+from testbed import netbed, poll, sickness
 
 MEMBERS = range(3)
 DEVICE_SIZE = "768M"
 QUOTA = "64M"
 TTL_S = 3  # the daemon's default
+LONGEST_REQUEST_S = 12
 
 
 def command(*argv):
@@ -42,19 +42,22 @@ class Cluster(netbed.NetBed):
         self.start_etcd(len(MEMBERS))
         self.make_device(DEVICE_SIZE)
         self.mkfs("--overwrite", overwrite)
-        self._link_ports = {}
+        self.overwrite, self._link_ports = overwrite, {}
+        self.delays, self.paths, self.piped_logs = ({node: part(self, node) for node in NODES} for part in (
+            sickness.LinkDelay, sickness.DevicePath, sickness.PipedLog))
         for node in NODES:
             for member in MEMBERS:
                 self._link_ports[node, member] = testbed.free_port()
                 self._start_link(node, member)
             argv = self.mount_argv(node, "--foreground", "--start-timeout", f"{STUCK_S}s",
-                                   *(("-o", options) if options else ()))
+                                   "--longest-request", f"{LONGEST_REQUEST_S}s",
+                                   *(("-o", options) if options else ()), device=self.paths[node].device)
             argv[argv.index("--etcd") + 1] = ",".join(f"{self.subnet}.1:{self._link_ports[node, i]}" for i in MEMBERS)
-            self.mount_by(node, argv)
+            self.mount_by(node, self.piped_logs[node].wrap(argv))
 
     def _start_link(self, node, member):
-        self.spawn(f"link-{node}-{member}", [sys.executable, testbed.REPO / "tests/e2e/forwarder.py",
-                                             self._link_ports[node, member], self.ports[member][0], f"{self.subnet}.1"])
+        self.delays[node].forward(f"link-{node}-{member}", self._link_ports[node, member], self.ports[member][0],
+                                  f"{self.subnet}.1")
 
     @contextlib.contextmanager
     def partitioned(self, node, members, deliver_late):
@@ -105,6 +108,9 @@ class Cluster(netbed.NetBed):
     def etcdctl(self, *args, member=None):
         endpoints = self.endpoints if member is None else self.endpoints.split(",")[member]
         return command("etcdctl", "--endpoints", endpoints, *args)
+
+    def epoch_record(self, node):
+        return self.etcdctl("get", "--hex", f"/etcfs/{self.fs}/epoch/node-{node}").stdout
 
     def revision(self):
         """It is 1 without a quorum."""

@@ -9,6 +9,7 @@ import threading
 import time
 import traceback
 
+import sick_node
 import testbed
 from cluster import MEMBERS, QUOTA, TTL_S, command, etcfsctl
 from state import AREAS, FOREVER, NODES, STUCK_S, now
@@ -22,7 +23,8 @@ GROUPS = (
     (12, {"full": 1, "quota": 1, "move": 1}),
     (8, {"peers": 1}),
 )
-NAMES = [name for _, weights in GROUPS for name in weights]
+SICK_GROUP = (3, sick_node.WEIGHTS)
+NAMES = [name for _, weights in (*GROUPS, SICK_GROUP) for name in weights]
 
 # What a firewall between nodes may do: the directions, the packets, and their treatment.
 DIRECTIONS = (("input", "output"), ("input",), ("output",))
@@ -38,10 +40,13 @@ class Faults:
         self.counts = collections.Counter()
         self.cut_packets = 0  # between nodes
         self.failed = False
+        self.sick_node = sick_node.SickNode(state, workers, self._may_lose)
 
     def run_round(self, number, end):
+        sick = [name in sick_node.WEIGHTS for name in self.names]
+        groups = [SICK_GROUP] if all(sick) or any(sick) and number % 2 == 0 else GROUPS
         threads = [threading.Thread(target=self._run_group, daemon=True, args=(
-            random.Random(f"{self.state.seed}/{number}/{i}"), *group, end)) for i, group in enumerate(GROUPS)]
+            random.Random(f"{self.state.seed}/{number}/{i}"), *group, end)) for i, group in enumerate(groups)]
         for thread in threads:
             thread.start()
         time.sleep(max(0, end - now()))
@@ -58,7 +63,7 @@ class Faults:
             self.counts[name] += 1
             self.state.note("faults", f"{name} {node}")
             try:
-                getattr(self, name)(pick, node)
+                getattr(self.sick_node if name in sick_node.WEIGHTS else self, name)(pick, node)
             except Exception:
                 self.state.violation("stuck", f"in the fault {name} {node}: {traceback.format_exc(-1)}")
                 self.failed = True
@@ -127,50 +132,47 @@ class Faults:
 
     # -- faults that cost a node its epoch --
 
-    def _begin_loss(self, *nodes):
+    @contextlib.contextmanager
+    def _may_lose(self, *nodes):
         for node in nodes:
             self.state.nodes[node].fault_until = FOREVER
-
-    def _end_loss(self, *nodes):
+        yield
         for node in nodes:
             self.bed.wait_serving(node)
             self.state.nodes[node].fault_until = now() + 1
 
     def partition(self, pick, node):
         """A partition of about one to three TTLs. Sometimes the serving process dies in it, or it returns at once."""
-        self._begin_loss(node)
-        for _ in range(pick.choice([1, 1, 1, 2])):
-            with self.bed.partitioned(node, MEMBERS, deliver_late=pick.random() < 0.5):
-                time.sleep(pick.uniform(0, 1.5) * TTL_S)
-                if pick.random() < 0.2 and "server" in self.names:
-                    self.server(pick, node)
-                time.sleep(pick.uniform(0.8, 1.5) * TTL_S)
-            time.sleep(pick.uniform(0, 0.5))
-        self._end_loss(node)
+        with self._may_lose(node):
+            for _ in range(pick.choice([1, 1, 1, 2])):
+                with self.bed.partitioned(node, MEMBERS, deliver_late=pick.random() < 0.5):
+                    time.sleep(pick.uniform(0, 1.5) * TTL_S)
+                    if pick.random() < 0.2 and "server" in self.names:
+                        self.server(pick, node)
+                    time.sleep(pick.uniform(0.8, 1.5) * TTL_S)
+                time.sleep(pick.uniform(0, 0.5))
 
     def stop(self, pick, node):
-        self._begin_loss(node)
-        self.bed.signal_serving(node, signal.SIGSTOP)
-        time.sleep(pick.uniform(0.7, 2.5) * TTL_S)
-        self.bed.signal_serving(node, signal.SIGCONT)
-        self._end_loss(node)
+        with self._may_lose(node):
+            self.bed.signal_serving(node, signal.SIGSTOP)
+            time.sleep(pick.uniform(0.7, 2.5) * TTL_S)
+            self.bed.signal_serving(node, signal.SIGCONT)
 
     def node(self, pick, *nodes):
         """SIGKILL of all of a node's processes."""
-        self._begin_loss(*nodes)
-        serving = []
-        for node in nodes:
-            serving += testbed.children_of(self.bed.pid(node))
-            self.bed.signal(node, signal.SIGKILL)
-            self.state.nodes[node].unmounted = True
-        time.sleep(pick.uniform(0.2, 5))
-        for node in nodes:
-            self.bed.clear_dead_mount(node)
-        poll(lambda: not any(map(testbed.start_time, serving)), STUCK_S, 0.1)
-        for node in nodes:
-            self.bed.remount(node)
-            self.state.nodes[node].unmounted = False
-        self._end_loss(*nodes)
+        with self._may_lose(*nodes):
+            serving = []
+            for node in nodes:
+                serving += testbed.children_of(self.bed.pid(node))
+                self.bed.signal(node, signal.SIGKILL)
+                self.state.nodes[node].unmounted = True
+            time.sleep(pick.uniform(0.2, 5))
+            for node in nodes:
+                self.bed.clear_dead_mount(node)
+            poll(lambda: not any(map(testbed.start_time, serving)), STUCK_S, 0.1)
+            for node in nodes:
+                self.bed.remount(node)
+                self.state.nodes[node].unmounted = False
 
     def power(self, pick, node):
         self.node(pick, *NODES)
