@@ -58,6 +58,7 @@ Result<bool> try_lock_byte(int fd, std::uint64_t offset) {
   struct flock wanted = byte(is_writable(fd) ? F_WRLCK : F_RDLCK);
   if (::fcntl(fd, F_OFD_SETLK, &wanted) != 0)
     return errno == EAGAIN || errno == EACCES ? Result<bool>(false) : reason_of(errno);
+  if (wanted.l_type == F_WRLCK) return true;
   struct flock other = byte(F_WRLCK), none = byte(F_UNLCK);
   if (::fcntl(fd, F_OFD_GETLK, &other) != 0) return reason_of(errno);
   if (other.l_type != F_UNLCK) ::fcntl(fd, F_OFD_SETLK, &none);

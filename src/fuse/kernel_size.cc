@@ -55,7 +55,7 @@ struct statx entered_directory;  // as the kernel has cached it; guarded by ente
 
 bool is_on(const struct statx& file, const std::string& device) {
   errno = ENODEV;  // if something else is there now
-  return std::to_string(file.stx_dev_major) + ":" + std::to_string(file.stx_dev_minor) == device;
+  return input::device_name(file.stx_dev_major, file.stx_dev_minor) == device;
 }
 
 bool enter(const std::string& path, const std::string& device) {

@@ -44,7 +44,7 @@ Mount to_mount(libmnt_fs* entry) {
     return ::mnt_optstr_get_option(options.c_str(), option, nullptr, nullptr) == 0;
   };
   const dev_t device = ::mnt_fs_get_devno(entry);
-  return {.device = std::to_string(major(device)) + ':' + std::to_string(minor(device)),
+  return {.device = device_name(major(device), minor(device)),
           .read_only = has("ro"),
           .sync = has("sync"),
           .mountpoint = text(::mnt_fs_get_target(entry)),
@@ -56,6 +56,10 @@ Mount to_mount(libmnt_fs* entry) {
 }
 
 }  // namespace
+
+std::string device_name(unsigned major_number, unsigned minor_number) {
+  return std::to_string(major_number) + ':' + std::to_string(minor_number);
+}
 
 // The table has no path cache, so libmount does not touch the mount points, which might hang.
 Result<std::vector<Mount>> mount_table() {
@@ -85,8 +89,7 @@ Result<Mount> mount_of_path(const std::string& path) {
   struct statx status {};
   if (::statx(AT_FDCWD, path.c_str(), AT_STATX_DONT_SYNC, 0, &status) != 0)
     return system_failure(path);
-  const auto mount = mount_of_device(std::to_string(status.stx_dev_major) + ':' +
-                                     std::to_string(status.stx_dev_minor));
+  const auto mount = mount_of_device(device_name(status.stx_dev_major, status.stx_dev_minor));
   if (!mount) return invalid(path + ": not on an EtcFS mount");
   return *mount;
 }

@@ -12,6 +12,8 @@
 
 namespace etcfs::input {
 
+std::string device_name(unsigned major_number, unsigned minor_number);  // MAJOR:MINOR
+
 struct Mount {
   std::string device;  // MAJOR:MINOR
   // Of the filesystem, whatever a bind mount adds:

@@ -11,6 +11,8 @@
 #include <thread>
 #include <utility>
 
+#include "input/mounts.h"
+
 namespace etcfs::fuse {
 namespace {
 
@@ -29,7 +31,7 @@ std::map<Ino, bool> read_leases(const std::string& device) {
     std::uint64_t ino = 0;
     char colon = 0;
     fields >> std::hex >> major >> colon >> minor >> colon >> std::dec >> ino;
-    if (!fields || std::to_string(major) + ":" + std::to_string(minor) != device) continue;
+    if (!fields || input::device_name(major, minor) != device) continue;
     leases[Ino{ino}] |= type == "WRITE";
   }
   return leases;
