@@ -1,7 +1,6 @@
 #include "base/log.h"
 
 #include <atomic>
-#include <cstdio>
 
 #include "base/log_queue.h"
 #include "base/text.h"
@@ -28,8 +27,8 @@ void write(Level level, std::string_view message, std::initializer_list<Field> f
   line = escape_controls(line);
   if (sink()) {
     sink()(level, line);
-  } else if (const std::string text = stamped(level, line); !enqueue(text)) {
-    std::fputs(text.c_str(), stderr);
+  } else {
+    enqueue(stamped(level, line));
   }
 }
 

@@ -4,6 +4,7 @@
 #include <unistd.h>
 
 #include <array>
+#include <cstdio>
 #include <cstdlib>
 #include <string>
 
@@ -12,13 +13,16 @@ namespace {
 
 // Logs more than the queue holds while nobody reads. Exits with 0 if each line then arrives in
 // order or is counted.
-[[noreturn]] void overflow_and_read() {
+[[noreturn]] void overflow_and_read(Writer writer) {
   constexpr std::uint64_t kLines = 3000;
   std::array<int, 2> ends{};
   if (::pipe(ends.data()) != 0) std::abort();
-  start_queue([&ends] { ::dup2(ends[1], STDERR_FILENO); });
+  start_queue(writer, [&ends] { ::dup2(ends[1], STDERR_FILENO); });
   for (std::uint64_t n = 0; n < kLines; ++n)
-    write(Level::kInfo, std::string(1000, 'x'), {field("n", n)});
+    if (n % 2 == 0)
+      write(Level::kInfo, std::string(1000, 'x'), {field("n", n)});
+    else
+      std::fputs(fmt::format("{:1000} n={}\n", "a library", n).c_str(), stderr);
   const std::string report = fmt::format("lines are missing lines={}\n", dropped_lines());
   std::string text;
   for (std::array<char, 4096> piece{}; !text.ends_with(report);)
@@ -30,7 +34,8 @@ namespace {
 }
 
 TEST(LogQueue, ABlockedLogStopsNobodyAndCountsWhatItDrops) {
-  EXPECT_EXIT(overflow_and_read(), testing::ExitedWithCode(0), "");
+  EXPECT_EXIT(overflow_and_read(Writer::kPermanent), testing::ExitedWithCode(0), "");
+  EXPECT_EXIT(overflow_and_read(Writer::kTransient), testing::ExitedWithCode(0), "");
 }
 
 }  // namespace

@@ -72,6 +72,7 @@ void out_of_resources(const char* action, int error) {
       append("; the limit on %s is %lu", limit.name, value / limit.unit);
   if (error == EAGAIN) append("; %s", "a cgroup may limit the tasks too (TasksMax)");
   line[size++] = '\n';
+  if (g_exit_status == 0) ::alarm(1);  // ends the daemon if its log is blocked
   std::ignore = ::write(STDERR_FILENO, line.data(), size);
   if (g_exit_status != 0) ::_exit(g_exit_status);
   std::abort();

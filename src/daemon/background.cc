@@ -10,22 +10,15 @@
 #include <cstdlib>
 #include <cstring>
 
+#include "base/log_queue.h"
 #include "base/text.h"
+#include "base/write_all.h"
 #include "os/own_files.h"
 
 namespace etcfs::daemon {
 namespace {
 
 constexpr int kStartFailed = 1;
-
-void write_all(int fd, std::string_view text) {
-  while (!text.empty()) {
-    const ssize_t n = ::write(fd, text.data(), text.size());
-    if (n < 0 && errno == EINTR) continue;
-    if (n <= 0) return;
-    text.remove_prefix(static_cast<std::size_t>(n));
-  }
-}
 
 // Ctrl-C, or systemd stopping a unit that is still starting, signals only the launcher.
 void forward_termination(pid_t child) {
@@ -64,6 +57,17 @@ bool redirect_to_log(const std::string& path) {
   const bool done = ::dup2(fd, STDOUT_FILENO) >= 0 && ::dup2(fd, STDERR_FILENO) >= 0;
   ::close(fd);
   return done;
+}
+
+// A thread that a frozen filesystem blocks outlives its process, and must not keep its files.
+void start_log_queue(log::Writer writer) {
+  log::start_queue(writer, [] { os::keep_only_files({}); });
+}
+
+// The log's thread has descriptors of its own. It goes first, and so finds out if the open blocks.
+void reopen_log(const std::string& path) {
+  log::between_lines([path] { redirect_to_log(path); });
+  if (log::drain_queue()) redirect_to_log(path);
 }
 
 Startup Startup::in_background(const std::string& log_file, std::set<int> kept) {
@@ -124,7 +128,8 @@ void Startup::fail(const std::string& why, int status) {
     write_all(pipe_, std::string(1, static_cast<char>(status)) + line);
     ::close(pipe_);
   }
-  write_all(STDERR_FILENO, line);
+  log::enqueue(line);
+  log::drain_queue();
   ::_exit(status);
 }
 

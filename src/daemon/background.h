@@ -6,6 +6,8 @@
 #include <set>
 #include <string>
 
+#include "base/log_queue.h"
+
 namespace etcfs::daemon {
 
 class Startup {
@@ -36,5 +38,9 @@ class Startup {
 
 // Makes standard output and error the log file, appending. False: it cannot be opened (errno).
 bool redirect_to_log(const std::string& path);
+
+void start_log_queue(log::Writer writer);
+// After a rotation, in a process with a log queue. Blocks the thread for up to a second.
+void reopen_log(const std::string& path);
 
 }  // namespace etcfs::daemon

@@ -107,10 +107,13 @@ static int run_supervisor(Config& config, Startup& startup, const Program& progr
   Supervision how;
   how.serve = [&](const Supervised& supervised) { return serve(config, startup, supervised); };
   how.reopen_log = [&] {
-    if (startup.background()) redirect_to_log(config.log_file);
+    if (startup.background()) reopen_log(config.log_file);
   };
   how.can_upgrade = [&](const Supervised& supervised) {
-    return program.can_replace_us(supervised);
+    // execve() would wait for a thread that a frozen filesystem blocks.
+    if (etcfs::log::drain_queue()) return program.can_replace_us(supervised);
+    refuse_reload("the log is blocked");
+    return false;
   };
   how.upgrade = [&](const Supervised& supervised) {
     program.become(supervised, config.mountpoint, config.node, startup.background());
@@ -132,6 +135,7 @@ int main(int argc, char** argv) {
   const std::optional<int> layout = asked_for_layout();
   if (layout && *layout != 0) return refuse_reload("the memory layouts of the programs differ");
   const std::optional<Continued> before = continued();
+  if (layout || before) start_log_queue(etcfs::log::Writer::kTransient);
   const Program program(argc, argv);
   Parsed parsed = parse_command_line(argc, argv);
   if (!layout) print_warnings(parsed.warnings);
@@ -147,6 +151,7 @@ int main(int argc, char** argv) {
   Config config = std::move(*parsed.config);
   Startup startup;
   if (config.keep_only) {
+    start_log_queue(etcfs::log::Writer::kTransient);
     const auto kept = keep_mount(config.handover_dir, config.ready_file);
     if (!kept) startup.fail(kept.message(), kFailedToStart);
     return kClean;
@@ -162,6 +167,7 @@ int main(int argc, char** argv) {
     ETCFS_LOG_INFO("reload accepted", etcfs::log::field("version", kVersion));
   } else {
     startup = prepare(config);
+    start_log_queue(etcfs::log::Writer::kTransient);
   }
   return run_supervisor(config, startup, program, before);
 }

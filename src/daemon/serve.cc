@@ -63,9 +63,7 @@ class ServingProcess final : Process {
   void on_signal(int signal) {
     if (signal != SIGHUP) return daemon_.on_stop_signal(signal);
     if (!startup_.background() || config_.log_file.empty()) return;
-    const auto reopen = [path = config_.log_file] { redirect_to_log(path); };
-    log::between_lines(reopen);  // that thread has descriptors of its own
-    std::thread(reopen).detach();  // layout: the log's filesystem may be frozen
+    std::thread(reopen_log, config_.log_file).detach();  // layout: it waits for the log
   }
 
   void report_ready() override {
@@ -115,8 +113,9 @@ Result<void> check_settings(const Config& config, const std::string& mounted_uui
 }  // namespace
 
 int serve(const Config& config, Startup& startup, const Supervised& supervised) {
-  // A thread that a frozen filesystem blocks outlives its process, and must not keep its files.
-  log::start_queue([] { os::keep_only_files({}); });
+  start_log_queue(log::Writer::kPermanent);
+  if (supervised.goes_on && startup.background())  // the supervisor may have missed a rotation
+    log::between_lines([path = config.log_file] { redirect_to_log(path); });
   rt::Runtime runtime({.keep_cpus_awake = !config.power_saving, .measure_holds = true});
   const int status = ServingProcess(runtime, config, startup, supervised).run();
   log::drain_queue();

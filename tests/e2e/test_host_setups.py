@@ -43,12 +43,15 @@ class HostSetups(testbed.Case):
         with contextlib.suppress(BlockingIOError):
             while os.write(log, b"\n"):
                 pass
+        self.bed.kill_serving("logger")  # the supervisor logs that
         run([bin_dir() / "etcfsctl", "volume", "create", point / "v"], timeout=60)
         (point / "v/f").write_text("stored")
         self.assertEqual("stored", (self.a / "v/f").read_text())
-        self.assertNotIn(b"volume created", os.read(log, 1 << 20))
-        self.assertEqual([log], select.select([log], [], [], 60)[0])
-        self.assertIn(b" I volume created", os.read(log, 1 << 20))
+        text = os.read(log, 1 << 20)
+        self.assertNotIn(b"volume created", text)
+        while b" I volume created" not in text or b" W the serving process has died" not in text:
+            self.assertEqual([log], select.select([log], [], [], 60)[0])
+            text += os.read(log, 1 << 20)
         self.bed.umount("logger")
 
     def test_the_mount_comes_from_the_process_group_that_autofs_admits(self):
