@@ -9,6 +9,7 @@
 
 #include "base/assert.h"
 #include "base/log.h"
+#include "base/memory_file_peek.h"
 
 namespace etcfs {
 namespace {
@@ -203,6 +204,24 @@ void MemoryFile::each(Table table, const std::function<void(const Record&)>& fn)
     std::copy_n(at, kShapes[t].fields, record.begin());
     fn(record);
   }
+}
+
+std::vector<MemoryFile::Record> peek_records(int fd, MemoryFile::Table table) {
+  const auto words_at = [fd](std::size_t first, std::size_t count) {
+    std::vector<std::uint64_t> words(count);  // zeros beyond the end of the file
+    (void)!::pread(fd, words.data(), count * sizeof words[0],
+                   static_cast<off_t>(first * sizeof words[0]));
+    return words;
+  };
+  const auto t = static_cast<std::size_t>(table);
+  const auto head = words_at(0, kListWord);
+  if (head[kMagicWord] != kMagic) return {};
+  const std::size_t fields = kShapes[t].fields;
+  const auto words = words_at(table_word(t), head[kUsedWords + t] * fields);
+  std::vector<MemoryFile::Record> records;
+  for (std::size_t at = 0; at < words.size(); at += fields)
+    if (words[at] != 0) std::copy_n(&words[at], fields, records.emplace_back().begin());
+  return records;
 }
 
 std::span<std::byte> MemoryFile::steps() const { return {base_ + kStepsAt, kStepsBytes}; }

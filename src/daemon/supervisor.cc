@@ -266,6 +266,7 @@ int supervise(Startup& startup, const Supervision& how) {
       guard.emplace(fuse::MountGuard::Descriptors{supervised.fuse_fd, supervised.request_journal,
                                                   std::to_array(supervised.memory)},
                     how.is_held_elsewhere);
+    supervised.watchdog = guard->watchdog();
     const Child child = start(supervised, before, namespace_pin, serving_score, *guard, how.serve);
     if (child.pid < 0) {
       ETCFS_LOG_ERROR("the supervisor cannot start a process", log::field("errno", errno));

@@ -56,13 +56,12 @@ void ThreadPool::submit(std::function<void()> job) {
   Shared& s = *shared_;
   std::lock_guard lock(s.mu);
   if (s.stopping) return;
-  s.jobs.push_back(std::move(job));
-  if (s.jobs.size() > s.idle && s.threads < s.most) {
-    s.threads++;
+  if (s.jobs.size() >= s.idle && s.threads < s.most) {
     const BlockedSignals blocked;
-    std::thread(&ThreadPool::run, shared_).detach();
-    return;
+    std::thread(&ThreadPool::run, shared_).detach();  // if this throws, nothing has changed
+    s.threads++;
   }
+  s.jobs.push_back(std::move(job));
   s.work.notify_one();
 }
 

@@ -47,14 +47,32 @@ Result<void> Daemon::start() {
   if (d_.handover.inherits_failure()) d_.state.note_failure();
   if (d_.supervised.goes_on && !d_.handover.predecessor())
     return Err(kMountIsLost, "the recovery state of the previous serving process cannot be read");
-  background_.spawn([this] {
-    for (;; rt::sleep_for(d_.config.ttl / 16))
-      if (member_.node()) d_.handover.note_proof(member_.proven_until());
-  });
+  background_.spawn([this] { publish_lease(); });
   ETCFS_CHECK(d_.frontend.prepare());
   if (d_.supervised.goes_on) background_.spawn([this] { inherited_pages_.invalidate_when_due(); });
   ETCFS_CHECK(member_.join());
   return start_session();
+}
+
+// As in fs::LeaseMonitor.
+Time Daemon::pages_valid_until() const {
+  if (d_.handover.predecessor()) return inherited_pages_.valid_until();
+  return stale_pages_ ? Time{} : member_.proven_until() - d_.config.ttl / 4;
+}
+
+// For a successor and for the mount guard. While this fiber runs, the watchdog does not expire,
+// because this process then invalidates the kernel's caches itself.
+void Daemon::publish_lease() {
+  const Nanos interval = d_.config.ttl / 16;
+  for (;;) {
+    if (member_.node()) d_.handover.note_proof(member_.proven_until());
+    const Time begin = rt::now(), expiry = std::max(pages_valid_until(), begin + 2 * interval);
+    d_.frontend.set_watchdog(expiry);
+    rt::sleep_for(interval);
+    if (rt::now() >= expiry && d_.state.phase() == Phase::kServing)
+      ETCFS_LOG_WARN("the serving process was stopped or blocked",
+                     log::field("ms", (rt::now() - begin) / 1ms));
+  }
 }
 
 Result<void> Daemon::start_session() {
@@ -62,12 +80,10 @@ Result<void> Daemon::start_session() {
   const bool resumed = d_.supervised.goes_on;
   ETCFS_CHECK(d_.frontend.mount(node.fs(), node.super().uuid));
   inherited_pages_.hand_over();
-  // The kernel has pages of an epoch that has ended.
-  const bool stale =
-      resumed && node.generation() == 0 && !d_.handover.predecessor()->fs.pages.empty();
+  stale_pages_ = resumed && node.generation() == 0 && !d_.handover.predecessor()->fs.pages.empty();
   if (resumed) {
-    d_.frontend.pages_are_stale(stale);
-    d_.handover.seal(node, stale);  // before the first request, which only the new journal records
+    d_.frontend.pages_are_stale(stale_pages_);
+    d_.handover.seal(node, stale_pages_);  // only the new journal records the next request
   }
   const bool paused = d_.state.must_fail() || node.losses().locks > 0 ||
                       !node.fs().lost_locks().empty() ||
@@ -80,8 +96,9 @@ Result<void> Daemon::start_session() {
   ETCFS_CHECK(d_.frontend.serve());
   if (!resumed) d_.handover.seal(node);
   if (paused) resume_session();
-  if (stale) {
+  if (stale_pages_) {
     node.fs().drop_noted_pages();
+    stale_pages_ = false;
     d_.handover.seal(node);
     d_.frontend.pages_are_stale(false);
   }

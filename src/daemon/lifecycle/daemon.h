@@ -31,6 +31,8 @@ class Daemon {
  private:
   Result<void> start();
   Result<void> start_session();
+  Time pages_valid_until() const;
+  void publish_lease();
   void exit_after_failed_start(const Err& failure);
   void exit_after_failed_resume(const Err& failure);
 
@@ -49,6 +51,7 @@ class Daemon {
   const Deps d_;
   ClusterMember member_;
   InheritedPages inherited_pages_;
+  bool stale_pages_ = false;  // the kernel has pages of an epoch that has ended
   bool holders_killed_ = false;
   rt::Group background_;
 };

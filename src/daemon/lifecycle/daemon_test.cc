@@ -81,6 +81,7 @@ struct Host final : Backend, Frontend, Process {
     if (!force) state.note_unmounted();
   }
   void release_unmount() override { unmount_released = true; }
+  void set_watchdog(Time) override {}
   void stop() override {}
   void abort() override { calls.push_back("abort"); }
   void report_loss(std::string_view line) override { losses.emplace_back(line); }

@@ -14,6 +14,7 @@
 #include "daemon/environment/dead_mount.h"
 #include "daemon/mount.h"
 #include "daemon/options/long_options.h"
+#include "fuse/recovery/mount_guard.h"
 #include "input/mounts.h"
 #include "os/detached_mount.h"
 #include "os/kernel_probe.h"
@@ -215,6 +216,8 @@ void FuseFrontend::resume(fs::Filesystem& fs) {
 void FuseFrontend::kill_lock_holders(fs::Filesystem& fs) {
   holders_.stop(fs.locked_handles(), [](fs::Handle) { return true; });
 }
+
+void FuseFrontend::set_watchdog(Time expiry) { fuse::set_watchdog(d_.supervised.watchdog, expiry); }
 
 void FuseFrontend::fail() {
   if (session_) session_->fail();

@@ -42,6 +42,7 @@ class FuseFrontend final : public Frontend {
   void skip_page_waits(bool skip) override { kernel_.let_go(skip); }
   void kill_lock_holders(fs::Filesystem& fs) override;
 
+  void set_watchdog(Time expiry) override;
   void fail() override;
   void refuse(Reason reason) override;
   void unmount(bool force) override;

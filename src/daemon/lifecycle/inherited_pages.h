@@ -36,7 +36,6 @@ class InheritedPages {
                             [this] { return !cached_; });
   }
 
- private:
   // As in fs::LeaseMonitor. Only the lease of the same epoch covers the pages.
   Time valid_until() const {
     const bool same_epoch = member_.node() && member_.node()->generation() > 0;
@@ -44,6 +43,7 @@ class InheritedPages {
     return std::max(handover_.predecessor()->proven_until, renewed) - margin_;
   }
 
+ private:
   const Nanos margin_;
   const Handover& handover_;
   const ClusterMember& member_;

@@ -50,6 +50,7 @@ class Frontend {
   virtual void kill_lock_holders(fs::Filesystem& fs) = 0;  // blocks
 
   // These may be called in every phase, also before mount().
+  virtual void set_watchdog(Time expiry) = 0;  // see fuse::MountGuard
   virtual void fail() = 0;
   virtual void refuse(Reason reason) = 0;
   virtual void unmount(bool force) = 0;  // unless the mount is gone; blocks

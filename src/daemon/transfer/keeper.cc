@@ -1,17 +1,14 @@
 #include "daemon/transfer/keeper.h"
 
-#include <algorithm>
-#include <atomic>
-#include <memory>
+#include <optional>
 #include <vector>
 
 #include "base/log.h"
 #include "daemon/environment/oom_score.h"
 #include "daemon/transfer/container_process.h"
 #include "daemon/transfer/holder_directory.h"
-#include "fuse/notifier.h"
+#include "fuse/recovery/cache_sweeper.h"
 #include "fuse/recovery/mount_guard.h"
-#include "fuse/thread_pool.h"
 #include "os/namespace_pin.h"
 
 namespace etcfs::daemon {
@@ -19,39 +16,6 @@ namespace {
 
 constexpr Nanos kKeeperInterval = std::chrono::milliseconds(50);
 constexpr int kOwnerlessChecks = 3;  // an orderly handover frees the lock for a moment too
-// An invalidation blocks until the next owner serves if the file has a request in flight.
-constexpr unsigned kMaxInvalidationThreads = 256;
-
-// Empties the page cache of a mount without an owner, before other nodes take its files over.
-// Destruction cancels the rest: the next owner knows whether the pages are still valid.
-class CacheInvalidation {
- public:
-  CacheInvalidation(int fuse_fd, std::vector<Ino> files) : fuse_fd_(fuse_fd) {
-    work_->files = std::move(files);
-    threads_.keep(fuse_fd);
-  }
-  ~CacheInvalidation() { work_->next = work_->files.size(); }
-
-  // Doubles the threads while files remain, so that blocked files do not delay the others.
-  void advance() {
-    if (work_->next >= work_->files.size() || started_ >= kMaxInvalidationThreads) return;
-    for (const unsigned wanted = std::max(4U, 2 * started_); started_ < wanted; started_++)
-      threads_.submit([fd = fuse_fd_, work = work_] {
-        for (std::size_t i = 0; (i = work->next++) < work->files.size();)
-          fuse::notify_inval_inode(fd, work->files[i], 0, 0);
-      });
-  }
-
- private:
-  struct Work {
-    std::vector<Ino> files;
-    std::atomic<std::size_t> next{0};
-  };
-  const int fuse_fd_;
-  const std::shared_ptr<Work> work_ = std::make_shared<Work>();
-  fuse::ThreadPool threads_{"invalidate", kMaxInvalidationThreads};
-  unsigned started_ = 0;
-};
 
 class Keeper {
  public:
@@ -74,7 +38,7 @@ class Keeper {
     const bool announced = holders_.announce(role);
     holders_.send_copies(*mount_);
     watch_owner();
-    if (invalidation_) invalidation_->advance();
+    if (invalidation_) invalidation_->advance_for(kKeeperInterval);
     return announced;
   }
 
@@ -107,12 +71,13 @@ class Keeper {
     ETCFS_LOG_WARN(
         "no daemon serves the mount: its requests wait until etcfs starts with the same "
         "handover-dir");
-    invalidation_.emplace(mount.fuse_fd, std::move(*files));
+    invalidation_.emplace(mount.fuse_fd).start(*files);
   }
 
   HolderDirectory& holders_;
   std::optional<HeldMount> mount_;
-  std::optional<CacheInvalidation> invalidation_;
+  // While there is no owner. The next one knows whether the remaining pages are still valid.
+  std::optional<fuse::CacheSweeper> invalidation_;
   std::uint64_t last_server_ = 0;
   int ownerless_checks_ = 0;
 };

@@ -4,19 +4,22 @@
 #include <signal.h>
 #include <sys/prctl.h>
 #include <sys/socket.h>
+#include <sys/timerfd.h>
 #include <unistd.h>
 
 #include <atomic>
 #include <cerrno>
 #include <chrono>
+#include <set>
 #include <thread>
 #include <utility>
 
 #include "base/assert.h"
 #include "base/log.h"
-#include "base/memory_file.h"
+#include "base/memory_file_peek.h"
 #include "fuse/notifier.h"
 #include "fuse/protocol.h"
+#include "fuse/recovery/cache_sweeper.h"
 #include "fuse/recovery/request_journal.h"
 #include "os/own_files.h"
 
@@ -29,6 +32,10 @@ constexpr int kFinishTimeoutMs = 5000, kPollMs = 5;
 // A killed thread that is blocked in a notification keeps the connection open. The guard's replies
 // unblock it, and this is its time to exit.
 constexpr std::chrono::milliseconds kLinger{20};
+
+constexpr Nanos kFirstExpiry = 500ms;  // after a reload, until the new process sets the watchdog
+constexpr Nanos kSweepSlice = 4ms;
+constexpr int kHungPollMs = 100;
 
 constexpr char kDismiss = 0, kCloseMount = 1;  // messages to the guard
 
@@ -63,16 +70,56 @@ bool fail_request(int fuse_fd, const fuse_in_header& request) {
   ::_exit(0);
 }
 
-[[noreturn]] void run_guard(const Descriptors& fds, int socket,
+void set_timer(int timer, int flags, Nanos time) {
+  const itimerspec setting{{}, {time / 1s, (time % 1s).count()}};
+  ETCFS_ASSERT(::timerfd_settime(timer, flags, &setting, nullptr) == 0);
+}
+
+bool is_running(int timer) {
+  itimerspec left{};
+  ::timerfd_gettime(timer, &left);
+  return left.it_value.tv_sec != 0 || left.it_value.tv_nsec != 0;
+}
+
+// Includes directories and mapped files. Any other inode needs a request before it can be read.
+std::vector<Ino> open_inodes(const Descriptors& fds) {
+  std::set<Ino> inodes;
+  for (const int fd : fds.memory)
+    for (const MemoryFile::Record& record : peek_records(fd, MemoryFile::Table::kOpens))
+      inodes.insert(Ino{record[1]});
+  return {inodes.begin(), inodes.end()};
+}
+
+// Returns when the socket is readable.
+void watch_for_hangs(const Descriptors& fds, int socket, int watchdog) {
+  CacheSweeper sweeper(fds.fuse);
+  for (int timeout_ms = -1;;) {
+    pollfd events[] = {{socket, POLLIN, 0}, {watchdog, POLLIN, 0}};
+    ::poll(events, 2, timeout_ms);
+    if (events[0].revents != 0) return;
+    if (std::uint64_t expiries = 0; ::read(watchdog, &expiries, sizeof expiries) > 0)
+      sweeper.start(open_inodes(fds));
+    if (is_running(watchdog)) {
+      sweeper.cancel();
+      timeout_ms = -1;
+    } else {
+      timeout_ms = sweeper.advance_for(kSweepSlice) ? 0 : kHungPollMs;
+    }
+  }
+}
+
+[[noreturn]] void run_guard(const Descriptors& fds, int socket, int watchdog,
                             const std::function<bool()>& is_held_elsewhere) {
   sigset_t all;
   sigfillset(&all);
   ::sigprocmask(SIG_SETMASK, &all, nullptr);
   ::setsid();
   ::prctl(PR_SET_NAME, "mount-guard");  // so that "pkill -9 etcfs" spares it
-  os::keep_only_files({fds.fuse, fds.request_journal, fds.memory[0], fds.memory[1], socket});
+  os::keep_only_files(
+      {fds.fuse, fds.request_journal, fds.memory[0], fds.memory[1], socket, watchdog});
   ::close_range(STDIN_FILENO, STDERR_FILENO, 0);
   (void)!::chdir("/");
+  watch_for_hangs(fds, socket, watchdog);
   char message = kDismiss;
   const bool killed = TEMP_FAILURE_RETRY(::read(socket, &message, 1)) == 0;
   if (killed ? !is_held_elsewhere || !is_held_elsewhere() : message == kCloseMount)
@@ -91,8 +138,15 @@ std::vector<Ino> files_with_cached_pages(const std::array<int, 2>& memory_files)
   return files;
 }
 
+void set_watchdog(int watchdog, Time expiry) {
+  set_timer(watchdog, TFD_TIMER_ABSTIME, expiry.time_since_epoch());
+}
+
 MountGuard::MountGuard(const Descriptors& descriptors, std::function<bool()> is_held_elsewhere)
-    : descriptors_(descriptors), is_held_elsewhere_(std::move(is_held_elsewhere)) {
+    : descriptors_(descriptors),
+      is_held_elsewhere_(std::move(is_held_elsewhere)),
+      watchdog_(::timerfd_create(CLOCK_BOOTTIME, TFD_CLOEXEC | TFD_NONBLOCK)) {
+  set_timer(watchdog_, 0, kFirstExpiry);
   int ends[2];
   ETCFS_ASSERT(::socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) == 0);
   socket_ = ends[0];
@@ -103,7 +157,7 @@ void MountGuard::after_fork(bool in_child) {
   if (guard_socket_ < 0) return;
   if (in_child && descriptors_.fuse >= 0) {
     const pid_t guard = ::fork();
-    if (guard == 0) run_guard(descriptors_, guard_socket_, is_held_elsewhere_);
+    if (guard == 0) run_guard(descriptors_, guard_socket_, watchdog_, is_held_elsewhere_);
     if (guard < 0)
       ETCFS_LOG_WARN("cannot start the mount guard: open files keep cached data if this node dies");
   }
@@ -116,6 +170,7 @@ MountGuard::~MountGuard() {
   pollfd exited{socket_, POLLIN, 0};
   ::poll(&exited, 1, kFinishTimeoutMs);
   ::close(socket_);
+  ::close(watchdog_);
 }
 
 void MountGuard::dismiss() const { ::send(socket_, &kDismiss, 1, MSG_NOSIGNAL); }

@@ -1,9 +1,12 @@
-// MountGuard: a sleeping process that empties the page cache of a mount whose node has ended.
+// MountGuard: a sleeping process that empties the page cache of a mount whose node ends or hangs.
 //
 // The kernel serves cached pages without asking, even after the connection is closed. Programs
 // with open descriptors or mappings would read old bytes while other nodes change the files. The
 // guard wakes when the supervisor and its serving process have both exited, in any way. It fails
 // all requests with ENOTCONN, invalidates the files that the memory files list, and exits.
+//
+// It also wakes when the watchdog expires, a timer that the event loop keeps setting. It then
+// invalidates the open files, and leaves all requests to the serving process.
 #pragma once
 
 #include <array>
@@ -11,11 +14,14 @@
 #include <vector>
 
 #include "base/ids.h"
+#include "base/units.h"
 
 namespace etcfs::fuse {
 
 // Reads the list from the memory files. No serving process may be running.
 std::vector<Ino> files_with_cached_pages(const std::array<int, 2>& memory_files);
+
+void set_watchdog(int watchdog, Time expiry);
 
 class MountGuard {
  public:
@@ -36,10 +42,12 @@ class MountGuard {
   void after_fork(bool in_child);
   // Makes the guard exit without touching the mount. A live upgrade starts a new one.
   void dismiss() const;
+  int watchdog() const { return watchdog_; }
 
  private:
   const Descriptors descriptors_;
   const std::function<bool()> is_held_elsewhere_;
+  const int watchdog_;
   int socket_ = -1;        // serving processes inherit it
   int guard_socket_ = -1;  // until the guard runs
 };
