@@ -10,6 +10,7 @@
 #include <fstream>
 
 #include "base/units.h"
+#include "rt/worker.h"
 
 namespace etcfs::block {
 
@@ -79,9 +80,7 @@ bool load_volatile_cache(dev_t rdev) {
   return true;
 }
 
-}  // namespace
-
-Result<DeviceFile> open_device_file(const std::string& path, bool allow_file, bool read_only,
+Result<DeviceFile> open_and_inspect(const std::string& path, bool allow_file, bool read_only,
                                     bool exclusive) {
   const int flags = (read_only ? O_RDONLY : O_RDWR) | O_CLOEXEC | O_DIRECT;
   struct stat st {};
@@ -113,6 +112,14 @@ Result<DeviceFile> open_device_file(const std::string& path, bool allow_file, bo
   if (file.size_bytes == 0) return Reason::kInvalid;
   file.fd = std::move(fd);
   return file;
+}
+
+}  // namespace
+
+Result<DeviceFile> open_device_file(const std::string& path, bool allow_file, bool read_only,
+                                    bool exclusive) {
+  return rt::offload([=] { return open_and_inspect(path, allow_file, read_only, exclusive); },
+                     rt::kSharedFiles);
 }
 
 }  // namespace etcfs::block

@@ -40,7 +40,7 @@ struct DeviceFile {
   std::uint64_t size_bytes = 0;    // in whole blocks
 };
 
-// See UringDevice::open() for the reasons of failure.
+// See UringDevice::open() for the reasons of failure. Blocks.
 Result<DeviceFile> open_device_file(const std::string& path, bool allow_file, bool read_only,
                                     bool exclusive);
 Result<std::uint64_t> load_size(int fd, bool block_device);

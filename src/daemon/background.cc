@@ -10,6 +10,7 @@
 #include <cstdlib>
 #include <cstring>
 
+#include "base/descriptors.h"
 #include "base/log_queue.h"
 #include "base/text.h"
 #include "base/write_all.h"
@@ -85,7 +86,7 @@ Startup Startup::in_background(const std::string& log_file, std::set<int> kept) 
   ::close(ends[0]);
   startup.pipe_ = ends[1];
   kept.insert(startup.pipe_);
-  os::close_other_files(kept);
+  close_other_files(kept);
   if (::chdir("/") != 0) startup.fail("cannot enter /", kStartFailed);
   const int null = ::open("/dev/null", O_RDWR | O_CLOEXEC);
   if (null < 0 || ::dup2(null, STDIN_FILENO) < 0)

@@ -14,6 +14,7 @@
 
 #include "base/log.h"
 #include "rt/rt.h"
+#include "rt/worker.h"
 
 namespace etcfs::daemon {
 namespace {
@@ -56,14 +57,36 @@ int spawn(const std::vector<std::string>& argv, const std::vector<std::string>& 
   return error;
 }
 
+// posix_spawn() waits until the program is read from its disk. If nobody waits for it any more by
+// then, it must not go on to fence. Returns like spawn(), or ETIMEDOUT. Blocks.
+int spawn_by(Time deadline, const std::vector<std::string>& argv,
+             const std::vector<std::string>& environment, pid_t& pid) {
+  rt::Worker worker;
+  const auto unclaimed = std::make_shared<pid_t>(-1);
+  const auto error = worker.submit([=] { return spawn(argv, environment, *unclaimed); });
+  struct KillUnclaimed {
+    rt::Worker& worker;
+    std::shared_ptr<pid_t> pid;
+    ~KillUnclaimed() {
+      worker.submit([late = pid] {
+        if (*late > 0 && ::kill(-*late, SIGKILL) == 0) ::waitpid(*late, nullptr, 0);
+      });
+    }
+  } at_return{worker, unclaimed};
+  if (!rt::await(error, deadline)) return ETIMEDOUT;
+  pid = std::exchange(*unclaimed, -1);
+  return error.get();
+}
+
 }  // namespace
 
 Result<int> run_program(const std::vector<std::string>& argv,
                         const std::vector<std::string>& environment, Time deadline) {
   rt::Runtime& runtime = rt::Runtime::current();
   auto child = std::make_shared<AgentProcess>();
-  if (const int error = spawn(argv, environment, child->pid); error != 0) {
+  if (const int error = spawn_by(deadline, argv, environment, child->pid); error != 0) {
     ETCFS_LOG_WARN("cannot run the fence command", field("path", argv[0]), field("errno", error));
+    if (error == ETIMEDOUT) return Reason::kTimeout;
     return error == ENOENT ? Reason::kNotFound : Reason::kAccess;
   }
   child->pidfd = static_cast<int>(::syscall(SYS_pidfd_open, child->pid, 0));

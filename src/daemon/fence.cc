@@ -7,6 +7,7 @@
 #include "cluster/reservation_agent.h"
 #include "daemon/command_agent.h"
 #include "input/advice.h"
+#include "rt/worker.h"
 
 namespace etcfs::daemon {
 namespace {
@@ -78,7 +79,8 @@ Result<FenceChoice> fence_agent(const Config& config, meta::Kv& kv, block::Uring
                                 Occasion occasion) {
   if (config.fence_agent == "pr") return reservation_agent(config, kv, device, occasion);
   const std::string command = config.fence_command();
-  if (config.fence_agent != "none" && ::access(command.c_str(), X_OK) != 0)
+  const auto is_executable = [command] { return ::access(command.c_str(), X_OK) == 0; };
+  if (config.fence_agent != "none" && !rt::offload(is_executable))
     return invalid("--fence-agent: " + command + " is not an executable file");
   if (occasion != Occasion::kResume) ETCFS_CHECK(check_not_shut_out(config));
   if (config.fence_agent == "none") return FenceChoice{};
@@ -86,7 +88,7 @@ Result<FenceChoice> fence_agent(const Config& config, meta::Kv& kv, block::Uring
       command, std::vector<std::pair<std::string, std::string>>{{"ETCFS_DEVICE", config.device},
                                                                 {"ETCFS_FS", config.fs_name},
                                                                 {"ETCFS_BY", config.node}});
-  agent->share_instance_ids({kv, config.fs_name}, ec2_instance_id());
+  agent->share_instance_ids({kv, config.fs_name}, rt::offload([] { return ec2_instance_id(); }));
   return FenceChoice{.agent = std::move(agent), .said = config.fence_agent};
 }
 

@@ -13,6 +13,7 @@
 
 #include "base/log.h"
 #include "input/endpoint.h"
+#include "rt/worker.h"
 
 namespace etcfs::daemon {
 namespace {
@@ -32,6 +33,16 @@ Result<sockaddr_storage> resolve(std::string_view where) {
     std::memcpy(&out, a->ai_addr, a->ai_addrlen);
   ::freeaddrinfo(found);
   return out;
+}
+
+Result<void> bind_unix(int fd, const std::string& path) {
+  sockaddr_un address{.sun_family = AF_UNIX};
+  path.copy(address.sun_path, sizeof address.sun_path - 1);
+  ::unlink(path.c_str());
+  if (::bind(fd, reinterpret_cast<const sockaddr*>(&address), sizeof address) != 0 ||
+      ::chmod(path.c_str(), 0600) != 0 || ::listen(fd, kConnections) != 0)
+    return system_failure("cannot listen on " + path);
+  return {};
 }
 
 MHD_Result reply(MHD_Connection* connection, MetricsEndpoint::Page page) {
@@ -75,7 +86,7 @@ MetricsEndpoint::~MetricsEndpoint() {
 }
 
 Result<void> MetricsEndpoint::listen(const std::string& where) {
-  const auto address = resolve(where);
+  const auto address = rt::offload([where] { return resolve(where); });
   if (!address) return address.failure();
   const unsigned flags = MHD_USE_EPOLL | (address->ss_family == AF_INET6 ? MHD_USE_IPv6 : 0);
   http_ = MHD_start_daemon(flags, 0, nullptr, nullptr, &answer, &handler_, MHD_OPTION_SOCK_ADDR,
@@ -87,15 +98,11 @@ Result<void> MetricsEndpoint::listen(const std::string& where) {
 }
 
 Result<void> MetricsEndpoint::listen_unix(const std::string& path) {
-  sockaddr_un address{.sun_family = AF_UNIX};
-  path.copy(address.sun_path, sizeof address.sun_path - 1);
-  ::unlink(path.c_str());
   const int fd = ::socket(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
-  if (fd < 0 || ::bind(fd, reinterpret_cast<const sockaddr*>(&address), sizeof address) != 0 ||
-      ::chmod(path.c_str(), 0600) != 0 || ::listen(fd, kConnections) != 0) {
-    const Err failure = system_failure("cannot listen on " + path);
-    if (fd >= 0) ::close(fd);
-    return failure;
+  if (fd < 0) return system_failure("cannot listen on " + path);
+  if (auto bound = rt::offload([=] { return bind_unix(fd, path); }, std::set{fd}); !bound) {
+    ::close(fd);
+    return bound;
   }
   http_ = MHD_start_daemon(MHD_USE_EPOLL, 0, nullptr, nullptr, &answer, &handler_,
                            MHD_OPTION_LISTEN_SOCKET, fd, MHD_OPTION_CONNECTION_LIMIT, kConnections,

@@ -26,7 +26,7 @@ class MetricsEndpoint {
   ~MetricsEndpoint();
   MetricsEndpoint(const MetricsEndpoint&) = delete;
 
-  // PORT (on loopback), ADDRESS:PORT or [ADDRESS]:PORT.
+  // PORT (on loopback), ADDRESS:PORT or [ADDRESS]:PORT. Blocks.
   Result<void> listen(const std::string& where);
   // The same on a Unix socket for this user only. Replaces an existing socket.
   Result<void> listen_unix(const std::string& path);

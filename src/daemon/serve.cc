@@ -1,6 +1,7 @@
 #include "daemon/serve.h"
 
 #include <signal.h>
+#include <sys/mount.h>
 #include <sys/signalfd.h>
 #include <unistd.h>
 
@@ -13,13 +14,16 @@
 #include "daemon/lifecycle/host_backend.h"
 #include "daemon/mount.h"
 #include "input/mounts.h"
-#include "os/own_files.h"
 
 namespace etcfs::daemon {
 namespace {
 
 constexpr std::size_t kPreparedBytes = 32 * kMiB;  // what a sequential reader asks for at once
 constexpr std::size_t kTrimmedBytesPerSecond = 64 * kMiB;
+
+MountWatch::Status configured_status(const Config& config) {
+  return {.mountpoint = config.mountpoint, .read_only = (config.mount.flags & MS_RDONLY) != 0};
+}
 
 // Connects the Daemon to the real device, etcd, kernel and signals.
 class ServingProcess final : Process {
@@ -30,11 +34,11 @@ class ServingProcess final : Process {
         config_(config),
         startup_(startup),
         handover_(buffer_bytes_for(config.dirty_bytes)),
-        monitor_(runtime, config, [this] { return daemon_.monitored(); }),
-        backend_(config, handover_, supervised.goes_on ? Occasion::kResume : Occasion::kMount,
-                 [this] { return frontend_.read_only(); }),
-        frontend_({runtime, config, supervised, state_, handover_, monitor_,
-                   [this] { return backend_.device_is_read_only(); }}),
+        mount_(configured_status(config)),
+        monitor_(runtime, config, mount_, [this] { return daemon_.monitored(); }),
+        backend_(config, handover_, mount_,
+                 supervised.goes_on ? Occasion::kResume : Occasion::kMount),
+        frontend_({runtime, config, supervised, state_, handover_, monitor_, mount_}),
         daemon_({config, supervised, state_, handover_, backend_, frontend_, *this}) {}
 
   int run() {
@@ -86,6 +90,7 @@ class ServingProcess final : Process {
   Startup& startup_;
   DaemonState state_;
   Handover handover_;
+  MountWatch mount_;
   Monitor monitor_;
   HostBackend backend_;
   FuseFrontend frontend_;
@@ -95,10 +100,10 @@ class ServingProcess final : Process {
 
 Result<void> check_settings(const Config& config, const std::string& mounted_uuid) {
   Handover handover(0);  // stays closed; it only receives the cluster's id
-  HostBackend backend(config, handover, Occasion::kReloadCheck, [&config] {
-    const auto mount = input::mount_of_device(mounted_device(config.mountpoint));
-    return mount && mount->read_only;
-  });
+  MountWatch mount(configured_status(config));
+  mount.follow(mounted_device(config.mountpoint));
+  mount.refresh(config.start_timeout);
+  HostBackend backend(config, handover, mount, Occasion::kReloadCheck);
   ETCFS_CHECK(backend.open());
   ETCFS_TRY(const meta::Super super, Preflight(config, backend).check_filesystem({}));
   if (!uuid_in_hex(super.uuid).starts_with(mounted_uuid))

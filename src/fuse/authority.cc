@@ -42,8 +42,12 @@ bool may_control(const fs::Caller& caller, std::string_view proof) {
   return is_proof(proof) || has_sys_admin(caller.pid, caller.uid);
 }
 
+bool is_control_attribute(std::string_view name) {
+  return name.starts_with(kControlPrefix) && name != fs::kSyncRequest;
+}
+
 std::optional<std::string_view> admit_attribute(const fs::Caller& caller, std::string_view name) {
-  if (!name.starts_with(kControlPrefix) || name == fs::kSyncRequest) return name;
+  if (!is_control_attribute(name)) return name;
   const std::size_t separator = name.find(volume::kProofSeparator);
   if (!may_control(caller, separator == name.npos ? "" : name.substr(separator + 1)))
     return std::nullopt;

@@ -18,6 +18,8 @@ const std::string& authority_proof();
 
 bool may_control(const fs::Caller& caller, std::string_view proof);
 
+bool is_control_attribute(std::string_view name);
+
 // The name of an extended attribute without any proof at its end. Nothing if the name is that of a
 // control request that the caller may not send.
 std::optional<std::string_view> admit_attribute(const fs::Caller& caller, std::string_view name);

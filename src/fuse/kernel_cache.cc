@@ -21,6 +21,7 @@
 #include "fuse/procfs/kernel_stack.h"
 #include "fuse/procfs/lease_breaker.h"
 #include "fuse/thread_pool.h"
+#include "rt/cancel.h"
 #include "rt/post_fd.h"
 #include "rt/wait_account.h"
 
@@ -154,6 +155,7 @@ bool is_inspection(long call) {
 // needs CAP_SYS_ADMIN and a kernel with CONFIG_STACKTRACE.
 std::optional<KernelCache::LookupStep> KernelCache::lookup_step(std::int32_t pid) const {
   if (pid <= 0) return LookupStep::kNone;  // not to be seen from here
+  if (rt::cancelled()) return LookupStep::kNone;  // see await_system_call()
   const std::string proc = "/proc/" + std::to_string(pid);
   std::string word;
   std::ifstream(proc + "/syscall") >> word;
@@ -170,6 +172,7 @@ std::optional<KernelCache::LookupStep> KernelCache::lookup_step(std::int32_t pid
 }
 
 bool KernelCache::only_inspects(std::int32_t pid) const {
+  if (rt::cancelled()) return false;
   long call = -1;
   return pid > 0 && std::ifstream("/proc/" + std::to_string(pid) + "/syscall") >> call &&
          is_inspection(call);

@@ -12,6 +12,7 @@ namespace etcfs::fuse {
 struct Context {
   fs::Filesystem* fs = nullptr;
   bool local_locks = false;  // see SessionOptions
+  std::function<void()> before_control;  // likewise
   const void* raw = nullptr;
   block::Buffer* written = nullptr;  // where the bytes of this WRITE are; null: behind its header
   const bool* abandoned = nullptr;   // see kill_watch.h; valid for as long as the handler runs

@@ -53,6 +53,7 @@ void getxattr(fuse_req_t r, fuse_ino_t ino, const char* name, size_t size) {
     return reply_value(req, authority_proof(), size);
   const auto admitted = admit_attribute(req.caller(), name);
   if (!admitted) return req.error(EPERM);
+  if (is_control_attribute(name)) req.before_control();
   reply_value(req, req.fs().getxattr(to_ino(ino), *admitted), size);
 }
 
@@ -80,6 +81,7 @@ void setxattr(fuse_req_t r, fuse_ino_t ino, const char* name, const char* value,
   }
   const auto admitted = admit_attribute(req.caller(), name);
   if (!admitted) return req.error(EPERM);
+  if (is_control_attribute(name)) req.before_control();
   req.result(req.fs().setxattr(req.caller(), to_ino(ino), *admitted, {value, size}, mode));
 }
 

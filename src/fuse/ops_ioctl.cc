@@ -74,6 +74,7 @@ void control(Request& req, unsigned command, fs::Handle session, const void* inp
   const auto in = argument<volume::SubmitArgument>(input, size);
   if (in.length > in.bytes.size()) return req.error(EINVAL);
   if (!may_control(req.caller(), {in.proof.data(), in.proof.size()})) return req.error(EPERM);
+  req.before_control();
   const Result<void> done = req.fs().submit_control(session, {in.bytes.data(), in.length});
   if (!done) return req.error(done.error());
   req.payload(fuse_ioctl_out{});

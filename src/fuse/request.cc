@@ -42,6 +42,10 @@ Request::Request(fuse_req_t req, bool lock_wait) : req_(req) {
 // A killed fiber (the crash of a simulated node, never of a daemon) leaves without an answer.
 Request::~Request() = default;
 
+void Request::before_control() const {
+  static_cast<Context*>(fuse_req_userdata(req_))->before_control();
+}
+
 void Request::error(int err) {
   ETCFS_ASSERT(req_);
   fuse_reply_err(std::exchange(req_, nullptr), err);

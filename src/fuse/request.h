@@ -36,6 +36,8 @@ class Request {
     return *reinterpret_cast<const T*>(header_ + 1);
   }
 
+  void before_control() const;  // see SessionOptions; blocks
+
   void error(int err);
   void error(Reason reason);  // kFenced: no answer; the session has it done by the next Filesystem
   void result(const Result<void>& result);       // 0 or the error

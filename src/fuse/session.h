@@ -47,6 +47,8 @@ struct SessionOptions {
   std::size_t page_bytes = 4096;     // of this host
   bool local_locks = false;          // the kernel keeps advisory locks and sends no lock requests
   bool refuses_changes = false;      // with EROFS, also if the mount is made writable
+  // Precedes a control request, for which the kernel does not check the mount's flags. Blocks.
+  std::function<void()> before_control = [] {};
   unsigned die_one_in = 0;  // of tests: so many answers are prepared, and one not given any more
 };
 

@@ -34,7 +34,10 @@ struct RequestBuffer {
 
 struct Session::Impl : Context {
   Impl(rt::Runtime& rt, fs::Filesystem& filesystem, SessionOptions opts)
-      : Context{&filesystem, opts.local_locks}, runtime(rt), options(opts), group(rt, "fuse") {}
+      : Context{&filesystem, opts.local_locks, opts.before_control},
+        runtime(rt),
+        options(opts),
+        group(rt, "fuse") {}
 
   // A fiber that reads and serves.
   struct Worker {

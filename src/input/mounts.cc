@@ -6,6 +6,7 @@
 #include <sys/sysmacros.h>
 #include <sys/vfs.h>
 
+#include <algorithm>
 #include <cerrno>
 #include <cstdio>
 #include <fstream>
@@ -51,6 +52,7 @@ Mount to_mount(libmnt_fs* entry) {
           .source = text(::mnt_fs_get_source(entry)),
           .type = text(::mnt_fs_get_fstype(entry)),
           .id = ::mnt_fs_get_id(entry),
+          .parent_id = ::mnt_fs_get_parent_id(entry),
           .root = text(::mnt_fs_get_root(entry)),
           .vfs_options = text(::mnt_fs_get_vfs_options(entry))};
 }
@@ -72,6 +74,23 @@ Result<std::vector<Mount>> mount_table() {
   for (libmnt_fs* entry = nullptr; ::mnt_table_next_fs(table.get(), position.get(), &entry) == 0;)
     mounts.push_back(to_mount(entry));
   return mounts;
+}
+
+bool is_covered(const Mount& mount, const std::vector<Mount>& table) {
+  for (const Mount& other : table)
+    if (other.parent_id == mount.id && other.mountpoint == mount.mountpoint) return true;
+  const Mount* step = &mount;
+  // A table that has changed while it was read may contain a cycle.
+  for (std::size_t depth = 0; depth < table.size() && step->mountpoint != "/"; ++depth) {
+    for (const Mount& other : table)
+      if (other.parent_id == step->parent_id &&
+          step->mountpoint.starts_with(other.mountpoint + '/'))
+        return true;
+    const auto parent = std::ranges::find(table, step->parent_id, &Mount::id);
+    if (parent == table.end()) break;
+    step = &*parent;
+  }
+  return false;
 }
 
 std::vector<Mount> mounts_of_device(const std::string& device) {

@@ -21,7 +21,7 @@ struct Mount {
   bool sync = false;
   std::string mountpoint, source, type;
   // Of this mount alone:
-  int id = 0;
+  int id = 0, parent_id = 0;
   std::string root;         // the directory of the filesystem that it shows
   std::string vfs_options;  // such as ro,nosuid
 
@@ -30,6 +30,9 @@ struct Mount {
 
 // The mounts of all types in this namespace. Of several on one mount point, the topmost is last.
 Result<std::vector<Mount>> mount_table();
+
+// Whether another mount lies on this one, or on a directory on the way to it.
+bool is_covered(const Mount& mount, const std::vector<Mount>& table);
 
 // Both read the mount table and send no request to the mount.
 std::vector<Mount> mounts_of_device(const std::string& device);

@@ -7,9 +7,6 @@
 
 namespace etcfs::os {
 
-// Closes all descriptors but these and the standard ones.
-void close_other_files(const std::set<int>& kept);
-
 // From here on this thread has no files but these and the standard ones.
 void keep_only_files(const std::set<int>& kept);
 

@@ -65,7 +65,10 @@ class ChannelKeeperTest : public ::testing::Test {
 
   bool replace_ca_file() {
     std::ofstream(ca_file) << "new";
-    return credentials.reload_tls_files();
+    credentials.start_tls_reload();
+    for (int tries = 0; tries < 30'000; ++tries, std::this_thread::sleep_for(1ms))
+      if (credentials.finish_tls_reload()) return true;
+    return false;
   }
 
   struct Names {

@@ -4,13 +4,14 @@
 import contextlib
 import os
 import pathlib
+import re
 import select
 import signal
 import subprocess
 import sys
 
 import testbed
-from testbed import wait_for
+from testbed import bin_dir, run, wait_for
 
 PAGE = 4096
 # Opens a path and runs a statement. After each line of input, it prints the value of an expression.
@@ -22,6 +23,8 @@ print(flush=True)
 for _ in sys.stdin:
     print(eval(sys.argv[4]), flush=True)
 """
+# The paths that docs/architecture/event-loop.md allows the event loop.
+ALLOWED_PATHS = re.compile(r"|/proc/self(/fd)?|/proc/(self|\d+)/(status|syscall|stack|[ug]id_map|ns/user)")
 
 
 class Program(subprocess.Popen):
@@ -45,6 +48,7 @@ class Program(subprocess.Popen):
 class EventLoop(testbed.Case):
     nodes = ("a", "b")
     device_size = "256M"
+    mount_args = ("--fence-agent", "command:/bin/echo")
 
     @contextlib.contextmanager
     def hung(self):
@@ -54,6 +58,44 @@ class EventLoop(testbed.Case):
             yield
         finally:
             os.kill(serving, signal.SIGCONT)
+
+    @contextlib.contextmanager
+    def traced_loop(self):
+        """Fails if the event loop's thread uses another path, writes the log or starts a program."""
+        trace = self.bed.dir / "trace"
+        with subprocess.Popen(["strace", "-o", trace, "-e", "trace=%file,%process,write", "-e", "signal=none", "-p",
+                               str(self.bed.serving("a"))], stderr=subprocess.PIPE) as strace:
+            try:
+                self.assertIn(b"attached", strace.stderr.readline())
+                yield
+            finally:
+                strace.terminate()
+
+        def may_block(call):
+            if call.startswith("write("):
+                return call.startswith("write(2,")
+            path = re.search(r'"(.*?)"', call)
+            return "fork" in call.lower() or (path and not ALLOWED_PATHS.fullmatch(path[1]))
+
+        calls = trace.read_text().splitlines()
+        self.assertIn("/status", "".join(calls))
+        self.assertEqual([], list(filter(may_block, calls)))
+
+    def test_the_loop_makes_no_blocking_call(self):
+        with self.traced_loop():
+            run([bin_dir() / "etcfsctl", "volume", "create", self.a / "v"])
+            for node in (self.a, self.b) * 10:
+                with open(node / "v/log", "a") as log:
+                    log.write("x")
+            run(["sync", "-f", self.a])
+            self.bed.kill("b")  # makes node a run its fence command
+            self.bed.wait_for_log("a", "node-b 1")
+            self.bed.remount("b")
+            (self.a / "v/log").chmod(0o600)
+            run(["sync", "-f", self.a])
+            with self.hung():
+                (self.b / "v/log").write_text("after the fence")
+            self.assertEqual("after the fence", (self.a / "v/log").read_text())
 
     def test_programs_read_nothing_stale_while_the_serving_process_hangs(self):
         here, there = self.a / "hung", self.b / "hung"

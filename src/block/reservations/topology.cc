@@ -14,6 +14,7 @@
 
 #include "block/reservations/multipathd.h"
 #include "block/uring_files.h"
+#include "rt/worker.h"
 
 namespace etcfs::block {
 namespace {
@@ -140,16 +141,20 @@ std::int64_t retry_seconds(const DiskPath& path, const Path& sysfs) {
 }  // namespace
 
 std::string sysfs_directory(const std::string& device) {
-  struct stat status {};
-  if (::stat(device.c_str(), &status) != 0 || !S_ISBLK(status.st_mode)) return {};
-  return resolved(
-      fmt::format("/sys/dev/block/{}:{}", major(status.st_rdev), minor(status.st_rdev)));
+  return rt::offload([device]() -> std::string {
+    struct stat status {};
+    if (::stat(device.c_str(), &status) != 0 || !S_ISBLK(status.st_mode)) return {};
+    return resolved(
+        fmt::format("/sys/dev/block/{}:{}", major(status.st_rdev), minor(status.st_rdev)));
+  });
 }
 
 Topology topology_of(const std::string& directory) {
-  Topology topology;
-  collect(directory, topology);
-  return topology;
+  return rt::offload([directory] {
+    Topology topology;
+    collect(directory, topology);
+    return topology;
+  });
 }
 
 std::vector<std::string> io_timeout_warnings(const Topology& topology, Nanos limit,

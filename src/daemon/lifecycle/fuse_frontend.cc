@@ -24,6 +24,9 @@ namespace {
 
 constexpr unsigned kReadAheadKib = 8192;
 constexpr Nanos kInitTimeout = 10s;
+constexpr Nanos kHostTimeout = 2s;  // for /run and the mount table
+// The event loop itself waits this long where no fiber may run before the journal is sealed.
+constexpr Nanos kUnsealedWait = 50ms;
 
 // For tests; see SessionOptions.
 unsigned die_one_in() {
@@ -57,37 +60,26 @@ bool FuseFrontend::is_connected() const {
 
 bool FuseFrontend::is_fuseblk() const { return major(parse_device(device_)) != 0; }
 
-// After `mount --move`, the mount still has its id. A bind mount has another.
-std::string FuseFrontend::mountpoint() const {
-  if (mounted_device(d_.config.mountpoint) == device_) return d_.config.mountpoint;
-  for (const input::Mount& mount : input::mounts_of_device(device_))
-    if (mount.id == mount_id_ && mount.root == "/") return mount.mountpoint;
-  return d_.config.mountpoint;
-}
-
-// FUSE does not tell a daemon about a remount.
-bool FuseFrontend::read_only() const {
-  if (d_.device_is_read_only()) return true;
-  const auto entry = input::mount_of_device(device_);
-  return entry ? entry->read_only : (d_.config.mount.flags & MS_RDONLY) != 0;
-}
-
 Result<void> FuseFrontend::prepare() {
   holders_.open(d_.handover.memory(), d_.handover.previous());
-  if (resumed()) {
-    kernel_.attach(d_.supervised.fuse_fd);
-    device_ = d_.handover.predecessor()->mount;
-    record_.find(device_);
-    if (is_connected()) d_.monitor.listen_locally(device_);
-    // From now on, because a forced unmount during the join waits for the barrier.
-    if (has_barrier(d_.supervised))
-      serve_barrier(block::mount_signature(d_.handover.predecessor()->uuid));
-  }
-  if (d_.config.metrics.empty()) return {};
-  const Result<void> listening = d_.monitor.listen(d_.config.metrics);
-  if (listening || !resumed()) return listening.context("--metrics");
-  ETCFS_LOG_WARN("cannot serve metrics; continuing without them",
-                 log::field("why", listening.message()));
+  const std::string& metrics = d_.config.metrics;
+  if (!resumed())
+    return metrics.empty() ? Result<void>() : d_.monitor.listen(metrics).context("--metrics");
+  kernel_.attach(d_.supervised.fuse_fd);
+  device_ = d_.handover.predecessor()->mount;
+  record_.find(device_);
+  if (is_connected()) listeners_.spawn([this] { d_.monitor.listen_locally(device_); });
+  // From now on, because a forced unmount during the join waits for the barrier.
+  if (has_barrier(d_.supervised))
+    serve_barrier(block::mount_signature(d_.handover.predecessor()->uuid));
+  if (!metrics.empty())
+    listeners_.spawn([this] {
+      if (const Result<void> listening = d_.monitor.listen(d_.config.metrics); !listening)
+        ETCFS_LOG_WARN("cannot serve metrics; continuing without them",
+                       log::field("why", listening.message()));
+    });
+  d_.mount.follow(device_);
+  d_.mount.refresh(d_.config.ttl / 8);
   return {};
 }
 
@@ -127,20 +119,28 @@ Result<int> FuseFrontend::mount_anew(const std::string& signature) {
         "this kernel sends no SYNCFS and forbids writing to a mounted device, so sync and syncfs "
         "do not wait for EtcFS: use etcfsctl sync");
   record_.make(device_);
-  d_.monitor.listen_locally(device_);
   kernel_.attach(fd);  // before the first reply that the kernel may cache
+  d_.mount.follow(device_);
+  d_.mount.refresh(kHostTimeout);
+  d_.monitor.listen_locally(device_);
   return fd;
 }
 
-void FuseFrontend::record_settings() const {
+void FuseFrontend::record_settings() {
   input::MountSettings settings = fixed_settings(d_.config);
   settings["localflocks"] = local_locks_ ? "true" : "false";
   if (barrier_ && is_fuseblk()) settings["sync-barrier"] = "true";
-  if (d_.device_is_read_only()) settings["read-only-device"] = "true";
+  if (d_.mount.device_is_read_only()) settings["read-only-device"] = "true";
   settings["cluster-id"] = std::to_string(d_.handover.cluster_id());
-  if (!input::record_mount_settings(device_, settings))
-    ETCFS_LOG_WARN("cannot record the mount's settings in /run/etcfs");
+  const MountRecords::Written written = record_.record_settings(device_, settings);
+  if (resumed())
+    written.wait_for(kUnsealedWait);
+  else
+    rt::await(written, rt::now() + kHostTimeout);
 }
+
+// The process exits next.
+void FuseFrontend::report_loss(std::string_view line) { record_.add(line).wait_for(kHostTimeout); }
 
 Result<void> FuseFrontend::mount(fs::Filesystem& fs, const std::string& uuid) {
   const Config& config = d_.config;
@@ -155,8 +155,6 @@ Result<void> FuseFrontend::mount(fs::Filesystem& fs, const std::string& uuid) {
   if (!config.handover_dir.empty() && is_connected()) record_.adopt(device_);
   local_locks_ = handover.choose_local_locks(config.local_locks);
   if (local_locks_) ETCFS_LOG_INFO("localflocks: advisory locks do not exclude other nodes");
-  for (const input::Mount& mount : input::mounts_of_device(device_))
-    if (mount_id_ < 0 || mount.mountpoint == config.mountpoint) mount_id_ = mount.id;
   record_settings();
   standby_.reset();
   handover.note_mount(device_);
@@ -176,7 +174,8 @@ Result<void> FuseFrontend::mount(fs::Filesystem& fs, const std::string& uuid) {
                            .asynchronous_release = asynchronous_release_,
                            .page_bytes = static_cast<std::size_t>(::getpagesize()),
                            .local_locks = local_locks_,
-                           .refuses_changes = d_.device_is_read_only(),
+                           .refuses_changes = d_.mount.device_is_read_only(),
+                           .before_control = [this] { d_.mount.refresh(kHostTimeout); },
                            .die_one_in = die_one_in()});
   if (resumed()) session_->go_on(handover.init_request());
   summary_refresh_.emplace(1s, [this] {
@@ -201,7 +200,10 @@ Result<void> FuseFrontend::serve() {
         "this kernel lacks FUSE features, so shared directories and writes are slower; etcfsctl "
         "doctor lists them",
         log::field("fuse", features.minor));
-  if (!resumed()) set_read_ahead(device_, kReadAheadKib);
+  if (!resumed())
+    rt::Worker()
+        .submit([device = device_] { set_read_ahead(device, kReadAheadKib); })
+        .wait_for(kUnsealedWait);
   return {};
 }
 
@@ -232,9 +234,10 @@ void FuseFrontend::release_unmount() {
 }
 
 void FuseFrontend::unmount(bool force) {
+  d_.mount.refresh(kHostTimeout);
   if (device_.empty() || d_.state.unmounted()) return;
   release_unmount();  // this process is the one that waits
-  if (!daemon::unmount(d_.runtime, mountpoint(), device_, force))
+  if (!daemon::unmount(d_.runtime, d_.mount.status().mountpoint, device_, force))
     ETCFS_LOG_WARN("the mount was busy: calls on its open files now fail");
   if (session_) session_->hold_unmount(true);
 }
@@ -254,7 +257,7 @@ void FuseFrontend::stop() {
 void FuseFrontend::abort() {
   if (!is_connected()) return;
   if (!barrier_ && has_barrier(d_.supervised)) serve_barrier(block::mount_signature({}));
-  abort_mount(mountpoint(), device_);
+  abort_mount(d_.mount.status().mountpoint, device_);
 }
 
 }  // namespace etcfs::daemon

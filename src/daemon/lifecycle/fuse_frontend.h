@@ -4,11 +4,12 @@
 #include <memory>
 #include <string>
 
+#include "daemon/environment/mount_records.h"
+#include "daemon/environment/mount_watch.h"
 #include "daemon/handover.h"
 #include "daemon/lifecycle/seams.h"
 #include "daemon/lifecycle/state.h"
 #include "daemon/monitoring/monitor.h"
-#include "daemon/run_record.h"
 #include "fuse/barrier/sync_barrier.h"
 #include "fuse/holders/lock_holders.h"
 #include "fuse/kernel_cache.h"
@@ -26,9 +27,10 @@ class FuseFrontend final : public Frontend {
     DaemonState& state;
     Handover& handover;
     Monitor& monitor;
-    std::function<bool()> device_is_read_only;
+    MountWatch& mount;
   };
-  explicit FuseFrontend(Deps deps) : d_(std::move(deps)) {}
+  explicit FuseFrontend(Deps deps) : d_(deps) {}
+  ~FuseFrontend() override { listeners_.kill(); }
 
   Result<void> prepare() override;
   Result<void> mount(fs::Filesystem& fs, const std::string& uuid) override;
@@ -49,28 +51,27 @@ class FuseFrontend final : public Frontend {
   void release_unmount() override;
   void stop() override;
   void abort() override;
-  void report_loss(std::string_view line) override { record_.add(line); }
+  void report_loss(std::string_view line) override;
 
   fs::KernelCache& kernel() override { return kernel_; }
   fs::Processes* processes() override { return &holders_.processes(); }
-  bool read_only() const override;
+  bool read_only() const override { return d_.mount.read_only(); }
   std::size_t running_handlers() const override { return session_ ? session_->under_way() : 0; }
 
  private:
   bool resumed() const { return d_.supervised.goes_on; }
   bool is_connected() const;
   bool is_fuseblk() const;
-  std::string mountpoint() const;
   Result<int> mount_anew(const std::string& signature);
   void serve_barrier(const std::string& signature);
-  void record_settings() const;
+  void record_settings();
 
   const Deps d_;
   fuse::KernelCache kernel_{d_.runtime};
   fuse::LockHolders holders_{d_.runtime, d_.config.lost_locks};
   std::string device_;  // "major:minor" of the mount; empty: there is none yet
-  int mount_id_ = -1;
-  RunRecord record_;
+  MountRecords record_;
+  rt::Group listeners_{d_.runtime, "listeners"};  // a restart waits neither for /run nor for DNS
   int session_fd_ = -1;
   bool local_locks_ = false;
   bool asynchronous_release_ = false;  // known only to the process that has mounted

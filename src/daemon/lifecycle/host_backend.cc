@@ -4,9 +4,11 @@
 #include "block/identity.h"
 #include "block/uring_files.h"
 #include "daemon/host.h"
+#include "daemon/run_record.h"
 #include "input/advice.h"
 #include "meta/etcd/etcd_kv.h"
 #include "peer/tls/tls_transport.h"
+#include "rt/worker.h"
 
 namespace etcfs::daemon {
 namespace {
@@ -39,11 +41,13 @@ Err HostBackend::etcd_failure(Reason reason) const {
                       etcd_cause_.empty() ? fallback : etcd_cause_)};
 }
 
-bool HostBackend::device_is_read_only() const {
-  return device_ && !block::is_writable(device_->descriptor());
+void HostBackend::use_device(std::unique_ptr<block::UringDevice> device) {
+  device_ = std::move(device);
+  mount_.set_device_read_only(!block::is_writable(device_->descriptor()));
 }
 
 Result<void> HostBackend::open() {
+  host_ = rt::offload(host_identity);
   ETCFS_CHECK(open_device().context("device " + config_.device));
   return connect();
 }
@@ -51,7 +55,7 @@ Result<void> HostBackend::open() {
 Result<std::unique_ptr<block::UringDevice>> HostBackend::open_for_mount() const {
   auto device = block::UringDevice::open(config_.device, {.allow_file = true});
   if (device || (device.error() != Reason::kReadOnly && device.error() != Reason::kAccess) ||
-      !mount_is_read_only_())
+      !mount_.read_only())
     return device;
   return block::UringDevice::open(config_.device, {.allow_file = true, .read_only = true});
 }
@@ -71,7 +75,7 @@ Result<std::unique_ptr<block::UringDevice>> HostBackend::open_when_present(Nanos
 Result<void> HostBackend::open_device() {
   auto device = open_when_present(resumed() ? Nanos{0} : config_.start_timeout);
   if (!device) return invalid(open_error_text(device.error()));
-  device_ = std::move(*device);
+  use_device(std::move(*device));
   if (!device_->is_block_device())
     ETCFS_LOG_WARN("the device is a regular file, which no other host shares",
                    log::field("path", config_.device));
@@ -101,7 +105,7 @@ Result<void> HostBackend::connect() {
 Result<void> HostBackend::lock_node_name(const std::string& uuid) {
   const std::string record = uuid_in_hex(uuid) + "-" + config_.node;
   for (const Time deadline = rt::now() + config_.ttl + 1s;; rt::sleep_for(kNameLockRetry)) {
-    if (resumed() || !RunRecord::is_anothers(record)) {
+    if (resumed() || !rt::offload([record] { return RunRecord::is_anothers(record); })) {
       ETCFS_TRY(const bool taken, device_->try_lock_node(config_.node)
                                       .context("device " + config_.device + ": cannot be locked"));
       if (taken) break;
@@ -112,7 +116,9 @@ Result<void> HostBackend::lock_node_name(const std::string& uuid) {
                                     config_.device +
                                     " open under that name; stop it, or choose another --node");
   }
-  if (!resumed() || !config_.handover_dir.empty()) name_record_.make(record);
+  if (!resumed() || !config_.handover_dir.empty())
+    rt::await(rt::Worker().submit([record] { RunRecord().make(record); }),
+              resumed() ? rt::now() + config_.ttl / 16 : Time::max());
   return {};
 }
 
@@ -130,13 +136,13 @@ Result<void> HostBackend::regain_device(const meta::Super& super) {
   if (!device->try_lock_node(config_.node).value_or(false))
     return Err(Reason::kBusy, "it is locked under this node's name");
   ETCFS_TRY(fence_, fence_agent(config_, *kv_, *device, Occasion::kMount));
-  device_ = std::move(device);
+  use_device(std::move(device));
   ETCFS_LOG_INFO("opened the device again", log::field("device", config_.device));
   return {};
 }
 
 void HostBackend::describe_host(NodeConfig& node) {
-  node.host = host_identity();
+  node.host = host_;
   node.host.device_dev = device_->node_dev();
   node.host.device_ino = device_->node_ino();
   node.host.device_lock_taken = true;

@@ -34,7 +34,7 @@ class Frontend {
  public:
   virtual ~Frontend() = default;
 
-  // The steps of a start. prepare() needs only the open Handover, and does not block.
+  // The steps of a start. prepare() needs only the open Handover, and blocks only briefly.
   virtual Result<void> prepare() = 0;
   // Mounts, or continues the previous process's mount. `uuid` is the filesystem's.
   virtual Result<void> mount(fs::Filesystem& fs, const std::string& uuid) = 0;

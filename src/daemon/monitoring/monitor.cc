@@ -51,8 +51,10 @@ bool may_see_status(int socket) {
 
 }  // namespace
 
-Monitor::Monitor(rt::Runtime& runtime, const Config& config, std::function<Subject()> subject)
+Monitor::Monitor(rt::Runtime& runtime, const Config& config, const MountWatch& mount,
+                 std::function<Subject()> subject)
     : config_(config),
+      mount_(mount),
       subject_(std::move(subject)),
       started_(runtime.now()),
       tracker_(
@@ -127,6 +129,7 @@ MetricsEndpoint::Page Monitor::status_page() {
                     {"state", state},
                     {"started_ns", (started_ - Time{}).count()},
                     {"uptime_ns", (rt::now() - started_).count()},
+                    {"reachable", mount_.status().reachable},
                     {"in_flight", tracker_.in_flight()},
                     {"requests", std::move(requests)},
                     {"counters", encode_all<metrics::Counter>()},

@@ -6,6 +6,7 @@
 #include <string>
 
 #include "daemon/config.h"
+#include "daemon/environment/mount_watch.h"
 #include "daemon/metrics_endpoint.h"
 #include "fuse/tracking/request_tracker.h"
 #include "rt/periodic.h"
@@ -23,8 +24,9 @@ class Monitor {
     std::size_t running_handlers = 0;
   };
 
-  // `config` outlives the monitor. `subject` must not block.
-  Monitor(rt::Runtime& runtime, const Config& config, std::function<Subject()> subject);
+  // `config` and `mount` outlive the monitor. `subject` must not block.
+  Monitor(rt::Runtime& runtime, const Config& config, const MountWatch& mount,
+          std::function<Subject()> subject);
 
   // Serves /metrics, /healthz and /readyz.
   Result<void> listen(const std::string& address) { return network_.listen(address); }
@@ -40,6 +42,7 @@ class Monitor {
   MetricsEndpoint::Page status_page();
 
   const Config& config_;
+  const MountWatch& mount_;
   const std::function<Subject()> subject_;
   const Time started_;
   fuse::RequestTracker tracker_;

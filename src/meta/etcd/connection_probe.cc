@@ -149,9 +149,10 @@ grpc::Status Connection::select_endpoint(Time until) {
 // The old channel stays until the new one replies, because its addresses work without DNS.
 // If both lead to the same member, that member is only slow, and its calls go on.
 void Connection::reconnect(std::size_t index) {
+  if (credentials_.finish_tls_reload()) ETCFS_LOG_INFO("the TLS files for etcd have changed");
   if (runtime_.now() >= next_tls_reload_) {
     next_tls_reload_ = runtime_.now() + kTlsReloadInterval;
-    if (credentials_.reload_tls_files()) ETCFS_LOG_INFO("the TLS files for etcd have changed");
+    credentials_.start_tls_reload();
   }
   const EndpointPtr old = endpoints_[index], fresh = channels_.candidate_for(*old, runtime_.now());
   if (!fresh) return;

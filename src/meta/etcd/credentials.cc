@@ -3,6 +3,7 @@
 #include <sys/stat.h>
 
 #include "input/small_file.h"
+#include "rt/worker.h"
 
 namespace etcfs::meta::etcd {
 namespace {
@@ -39,15 +40,23 @@ bool Credentials::has_tls_files() const {
   return !tls_.ca.path.empty() || !tls_.cert.path.empty() || !tls_.key.path.empty();
 }
 
-bool Credentials::reload_tls_files() {
-  bool changed = false;
-  for (PemFile* file : {&tls_.ca, &tls_.cert, &tls_.key}) {
-    if (!can_read_again(file->path)) continue;
-    const auto text = input::read_small_file(file->path);
-    if (!text || text->empty() || *text == file->text) continue;
-    file->text = *text;
-    changed = true;
-  }
+void Credentials::start_tls_reload() {
+  if (next_tls_.valid() || !has_tls_files()) return;
+  next_tls_ = rt::Worker().submit([files = tls_]() mutable {
+    for (PemFile* file : {&files.ca, &files.cert, &files.key}) {
+      if (!can_read_again(file->path)) continue;
+      const auto text = input::read_small_file(file->path);
+      if (text && !text->empty()) file->text = *text;
+    }
+    return files;
+  });
+}
+
+bool Credentials::finish_tls_reload() {
+  if (!next_tls_.valid() || !rt::is_ready(next_tls_)) return false;
+  const TlsFiles old = std::exchange(tls_, std::exchange(next_tls_, {}).get());
+  const bool changed = old.ca.text != tls_.ca.text || old.cert.text != tls_.cert.text ||
+                       old.key.text != tls_.key.text;
   if (changed) ++tls_version_;
   return changed;
 }
@@ -55,11 +64,13 @@ bool Credentials::reload_tls_files() {
 bool Credentials::try_next_password() {
   if (++current_ < passwords_.size()) return true;
   current_ = 0;
-  if (!can_read_again(password_file_)) return false;
-  const auto passwords = input::read_passwords(password_file_);
-  if (!passwords || *passwords == passwords_) return false;
-  passwords_ = *passwords;
-  return true;
+  if (!next_passwords_.valid())
+    next_passwords_ = rt::Worker().submit([path = password_file_, old = passwords_] {
+      return can_read_again(path) ? input::read_passwords(path).value_or(old) : old;
+    });
+  if (!rt::await(next_passwords_, rt::now() + 1s)) return false;
+  const auto old = std::exchange(passwords_, std::exchange(next_passwords_, {}).get());
+  return old != passwords_;
 }
 
 }  // namespace etcfs::meta::etcd

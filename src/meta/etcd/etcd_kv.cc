@@ -13,6 +13,7 @@
 #include "meta/etcd/messages.h"
 #include "meta/etcd/metrics_page.h"
 #include "meta/etcd/watch_mux.h"
+#include "rt/worker.h"
 
 namespace etcfs::meta {
 namespace {
@@ -247,7 +248,7 @@ Result<std::unique_ptr<Kv>> connect(const EtcdOptions& options) {
     }
     return reason;
   };
-  const auto credentials = etcd::Credentials::load(options);
+  const auto credentials = rt::offload([options] { return etcd::Credentials::load(options); });
   if (!credentials) return refuse(Reason::kNotFound, credentials.message());
   std::vector<etcd::EndpointPtr> endpoints;
   for (const std::string& text : options.endpoints) {
