@@ -3,6 +3,7 @@
 
 import contextlib
 import fcntl
+import json
 import os
 import select
 import signal
@@ -94,6 +95,25 @@ class HostSetups(testbed.Case):
                     os.pwrite(db.fileno(), bytes([page]), 0)
                     reader.stdin.write(b"\n")
                     self.assertEqual(b"%d\n" % page, reader.stdout.readline())
+
+    def test_doctor_names_a_daemon_without_a_path_to_its_mount(self):
+        def warnings():
+            checks = json.loads(self.bed.ctl("doctor", "--json", check=False).stdout)["checks"]
+            return [check["detail"] for check in checks if check["name"] == "mount-path"]
+
+        expected = ["the daemon of node-hidden has no path to its mount"]
+        root, parent = self.bed.mount("hidden"), self.directory("parent")
+        (bound := parent / "bound").mkdir()
+        run(["mount", "--bind", root, bound])
+        run(["umount", root])
+        run(["mount", "-t", "tmpfs", "cover", parent])
+        self.eventually(expected, warnings)
+        run(["umount", parent])
+        self.eventually([], warnings)
+        with open(bound / "in-use", "w"):
+            run(["umount", "-l", bound])
+            self.eventually(expected, warnings)
+        self.eventually(None, lambda: self.bed.pid("hidden"))
 
     def test_a_signal_unmounts_a_mount_that_has_moved(self):
         point, moved = self.bed.mount("moving"), self.directory("moved")

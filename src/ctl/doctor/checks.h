@@ -32,6 +32,9 @@ void check_etcd(const Common& common, Checks& checks,
 // Names the files whose extents take the most room in etcd. Blocks.
 Check check_extents(const Context& context, std::uint64_t quota_bytes);
 
+// Warns of this filesystem's daemons on this host that have no path to their mount.
+void check_mount_paths(const Common& common, Checks& checks);
+
 // Connects to each live node from this host. Blocks.
 void check_peer_channel(const Overview& overview, Checks& checks);
 

@@ -307,6 +307,7 @@ int examine(const Common& common, std::string device, std::ostream& out) {
   check_kernel_features(os::probe_kernel(), kind_of_mount(common), checks);
   if (!common.mountpoint.empty()) checks.push_back(check_mount(common.mountpoint));
   if (!common.mountpoint.empty()) checks.push_back(check_lost_changes(common.mountpoint));
+  check_mount_paths(common, checks);
   if (device.empty()) device = common.setting("device");
   if (device.empty()) {
     checks.push_back({"device", kSkipped, "give a mount point, --config or --device"});

@@ -1,0 +1,47 @@
+// Such a mount may be in no mount table that doctor can see, so the daemons are found in /run.
+#include <spdlog/fmt/fmt.h>
+
+#include <algorithm>
+#include <filesystem>
+#include <nlohmann/json.hpp>
+
+#include "ctl/doctor/checks.h"
+#include "ctl/top/status_client.h"
+#include "input/monitor_socket.h"
+#include "input/mounts.h"
+
+namespace etcfs::ctl::doctor {
+namespace {
+
+bool mounts_filesystem(const std::string& device, const Common& common) {
+  input::MountSettings settings = input::recorded_settings(device).value_or(input::MountSettings{});
+  return settings["fs"] == common.fs_name &&
+         std::ranges::any_of(common.endpoints, [&](const std::string& endpoint) {
+           return settings["etcd"].find(endpoint) != std::string::npos;
+         });
+}
+
+}  // namespace
+
+void check_mount_paths(const Common& common, Checks& checks) {
+  const auto directory = std::filesystem::path(input::monitor_socket_path("")).parent_path();
+  std::error_code error;
+  for (std::filesystem::directory_iterator file(directory, error), end; file != end;
+       file.increment(error)) {
+    const std::string device = file->path().stem();
+    if (file->path() != input::monitor_socket_path(device) || !mounts_filesystem(device, common))
+      continue;
+    const auto page = nlohmann::json::parse(fetch_status(device).value_or(""), nullptr,
+                                            /*allow_exceptions=*/false);
+    if (!page.is_object() || page.value("reachable", true) || page.value("state", "") == "stopping")
+      continue;
+    checks.push_back(
+        {"mount-path", Level::kWarning,
+         fmt::format("the daemon of {} has no path to its mount", page.value("node", device)),
+         "Its programs can see a wrong size, or get SIGBUS, when another node resizes a file. Keep "
+         "a directory of the mount visible in the daemon's namespace, or stop it and mount "
+         "again."});
+  }
+}
+
+}  // namespace etcfs::ctl::doctor
