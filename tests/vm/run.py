@@ -26,6 +26,7 @@ from rig.host import TOP, Failure, leave_interrupts_to_parent, prune, say
 from scenarios import SCENARIOS, Scenario
 
 DAY = 24 * 3600
+PROGRAMS = ("etcfs", "etcfsctl")
 
 
 @dataclasses.dataclass
@@ -66,6 +67,8 @@ def parse_arguments() -> argparse.Namespace:
     add("--kernel", type=kernel_pair, metavar="K[,K]", help=f"kernels of the nodes: {', '.join(KERNEL_SUITES)}")
     add("--deb", type=Path, metavar="FILE", help="the package to test (default: build one)")
     add("--arm64-deb", type=Path, metavar="FILE", help="the same for the arm64 scenarios")
+    add("--programs", type=Path, metavar="DIRECTORY",
+        help="test etcfs and etcfsctl of a build on Debian 12, in scenarios that need neither package nor service")
     add("--ttl", type=float, default=6, metavar="SECONDS", help="least TTL of the nodes (default: 6)")
     add("--jobs", type=int, default=min(2, len(os.sched_getaffinity(0))), metavar="N",
         help="scenarios at a time; each needs a CPU and 3 GiB (default: %(default)s)")
@@ -80,6 +83,8 @@ def parse_arguments() -> argparse.Namespace:
     for deb in (arguments.deb, arguments.arm64_deb):
         if deb and not (deb.is_file() and deb.suffix == ".deb"):
             parser.error(f"{deb} is not a .deb file")
+    if arguments.programs and (arguments.deb or not all((arguments.programs / name).is_file() for name in PROGRAMS)):
+        parser.error("--programs needs a directory with etcfs and etcfsctl, and excludes --deb")
     if os.geteuid() != 0 and not arguments.list:
         parser.error("building the images and the network needs root")
     return arguments
@@ -152,7 +157,9 @@ def print_table(results: list[Result]) -> None:
 
 
 def run_suite(scenarios: list[Scenario], arguments: argparse.Namespace, output: Path) -> int:
-    deb = arguments.deb or build_package(output / "package")
+    if arguments.programs and any(scenario.prepare or scenario.system_of_a for scenario in scenarios):
+        raise Failure("some of these scenarios need a package; omit --programs")
+    software = arguments.programs or arguments.deb or build_package(output / "package")
     for pattern in ("image-*", "state-*"):
         prune(pattern, DAY)
     kernels = sorted({storage.TARGET_KERNEL, *(kernel for scenario in scenarios for kernel in scenario.kernels)})
@@ -160,13 +167,18 @@ def run_suite(scenarios: list[Scenario], arguments: argparse.Namespace, output: 
         images.boot_files(kernel)
     for scenario in scenarios:
         if scenario.prepare:
-            scenario.prepare(deb, output)
-    systems = {scenario.name: scenario.system_of_a(deb) for scenario in scenarios if scenario.system_of_a}
-    settings = Settings(images.root_image([deb]), images.root_image(), arguments.ttl, arguments.rounds)
+            scenario.prepare(software, output)
+    systems = {scenario.name: scenario.system_of_a(software) for scenario in scenarios if scenario.system_of_a}
+    if arguments.programs:
+        node_root = images.root_image(programs=[software / name for name in PROGRAMS])
+    else:
+        node_root = images.root_image([software])
+    settings = Settings(node_root, images.root_image(), arguments.ttl, arguments.rounds)
     if ARM64_KERNELS.keys() & kernels:
         arm64_deb = arguments.arm64_deb or build_package(output / "package-arm64", "arm64")
         settings = dataclasses.replace(settings, arm64_root=arm64.root_image(arm64_deb))
-    report = {"package": deb.name, "ttl": settings.ttl, "kernels": {k: images.kernel_release(k) for k in kernels}}
+    report = {"package": software.name, "ttl": settings.ttl,
+              "kernels": {k: images.kernel_release(k) for k in kernels}}
     results = []
     run = functools.partial(run_scenario, settings=settings, systems=systems, output=output, hold_at=arguments.hold)
     for result in run_each(run, scenarios, 1 if arguments.hold else arguments.jobs):

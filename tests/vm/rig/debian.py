@@ -13,7 +13,7 @@ ARM64_KERNELS = {"arm64-4k": ("bookworm", "arm64"), "arm64-16k": ("trixie", "arm
 ARM64_PACKAGES = ("base-files", "base-passwd", "busybox-static", "coreutils", "dash", "diffutils", "dpkg", "grep",
                   "iproute2", "kmod", "libc-bin", "mount", "nvme-cli", "procps", "python3", "sed", "udev", "util-linux")
 ROOT_PACKAGES = ("systemd-sysv", "udev", "kmod", "iproute2", "procps", "mount", "fdisk", "python3", "busybox-static",
-                 "open-iscsi", "sg3-utils", "nvme-cli", "multipath-tools", "fuse3", "strace")
+                 "open-iscsi", "sg3-utils", "nvme-cli", "multipath-tools", "fuse3", "strace", "autofs")
 DRIVERS = ("block", "char", "dax", "md", "net", "nvme", "scsi", "target", "virtio")
 
 

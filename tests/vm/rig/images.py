@@ -37,10 +37,22 @@ def boot_files(name: str) -> Path:
     return cached(f"boot-{name}", (kernel_release(name), BOOT_MODULES, digest(GUEST_FILES / "init")), build)
 
 
-def root_image(debs: Sequence[Path] = (), packages: Sequence[str] = (), scripts: Sequence[str] = ()) -> Path:
+def copy_program(program: Path, root: Path) -> None:
+    """Also copies the links beside it that lead to it, and the host's libraries that `root` lacks."""
+    run("strip", "-o", root / "usr/sbin" / program.name, program)
+    for link in program.parent.iterdir():
+        if link.is_symlink() and link.readlink() == Path(program.name):
+            (root / "usr/sbin" / link.name).symlink_to(program.name)
+    for library in re.findall(r"=> /(\S+)", run("ldd", program)):
+        if not (root / library).exists():
+            shutil.copy(f"/{library}", root / library)
+
+
+def root_image(debs: Sequence[Path] = (), packages: Sequence[str] = (), scripts: Sequence[str] = (),
+               programs: Sequence[Path] = ()) -> Path:
     """Returns an ext4 image with `packages` and `debs` installed. The files of `debs` stay in /rig.
 
-    `scripts` are files of tests/vm/guest, which run in the root at the end.
+    `scripts` are files of tests/vm/guest, which run in the root at the end. `programs` go to /usr/sbin.
     """
     depends = [name for deb in debs
                for name in re.findall(r"(?:^|, )([\w.+-]+)", run("dpkg-deb", "-f", deb, "Depends"))]
@@ -53,10 +65,12 @@ def root_image(debs: Sequence[Path] = (), packages: Sequence[str] = (), scripts:
         (work / "rig").mkdir()
         for file in files:
             shutil.copy(file, work / "rig")
+        for program in programs:
+            copy_program(program, work)
         run("unshare", "--net", "--pid", "--fork", "chroot", work, "/rig/customize")
         for name in scripts:
             run("unshare", "--net", "--pid", "--fork", f"--mount-proc={work}/proc", "chroot", work, f"/rig/{name}")
         run("mkfs.ext4", "-E", "lazy_itable_init=0", "-d", work, entry / "root.img", "2G")
         shutil.rmtree(work)
 
-    return cached("image", (tree, [digest(file) for file in files]), build) / "root.img"
+    return cached("image", (tree, [digest(file) for file in (*files, *programs)]), build) / "root.img"

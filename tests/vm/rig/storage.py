@@ -1,10 +1,12 @@
 """The target guest, and the three ways in which a node attaches its disks."""
 
 import abc
+import contextlib
 import json
 import mmap
 import re
 from pathlib import Path
+from typing import Iterator
 
 from .guest import Guest
 from .host import GUEST_FILES, wait_for
@@ -139,6 +141,23 @@ class MultipathDisk(ScsiDisk):
 
     def repair_path(self, guest: Guest, index: int) -> None:
         self.relays[index].repair(guest.address)
+        self._wait_for_active_paths(guest, 2)
+
+    def set_no_path_retry(self, guest: Guest, value: str) -> None:
+        setting = f"overrides {{\n no_path_retry {value}\n".encode()
+        guest.put("/etc/multipath.conf", self.CONFIG.replace(b"overrides {\n", setting))
+        guest.run("multipathd reconfigure")
+        shown = {"queue": "on", "fail": "off"}.get(value, f"{value} chk")
+        wait_for(f"no_path_retry {value}", lambda: guest.attempt("multipathd show maps raw format %Q")[1] == shown)
+
+    @contextlib.contextmanager
+    def without_paths(self, guest: Guest) -> Iterator[None]:
+        for relay in self.relays:
+            relay.cut(guest.address)
+        self._wait_for_active_paths(guest, 0)
+        yield
+        for relay in self.relays:
+            relay.repair(guest.address)
         self._wait_for_active_paths(guest, 2)
 
     def _wait_for_active_paths(self, guest: Guest, count: int) -> None:

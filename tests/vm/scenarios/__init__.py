@@ -7,7 +7,8 @@ from typing import Callable
 
 from cluster import Cluster, System
 
-from . import architectures, fencing, kernels, qualify, reservations, restarts, selinux, sharing, terraform
+from . import (architectures, automount, fencing, kernels, multipath, qualify, reservations, restarts, selinux, sharing,
+               terraform)
 
 OLD = ("6.1", "5.10")
 NEW = ("6.1", "recent")
@@ -43,6 +44,9 @@ SCENARIOS = [
     Scenario("last-survivor-scsi", "scsi", OLD, fencing.last_survivor),
     Scenario("last-survivor-nvme", "nvme", OLD, fencing.last_survivor),
     Scenario("lost-path", "multipath", OLD, fencing.lost_path, min_ttl=RESTART_TTL, alone=True),
+    Scenario("no-path-queue", "multipath", OLD, partial(multipath.outage, no_path_retry="queue"), alone=True),
+    Scenario("no-path-fail", "multipath", OLD, partial(multipath.outage, no_path_retry="fail"), alone=True),
+    Scenario("no-path-doctor", "multipath", OLD, multipath.doctor),
     Scenario("reattach", "scsi", OLD, fencing.reattach),
     Scenario("part-of-disk", "scsi", NEW, reservations.part_of_disk),
     Scenario("second-node", "scsi", OLD, reservations.second_node),
@@ -68,6 +72,8 @@ SCENARIOS = [
     Scenario("arm64-16k", "nvme", ("6.1", "arm64-16k"), partial(architectures.arm64, page_bytes=16384),
              min_ttl=RESTART_TTL),
     Scenario("boot", "scsi", OLD, restarts.boot_and_shutdown),
+    Scenario("automount-autofs", "scsi", OLD, automount.autofs),
+    Scenario("automount-systemd", "scsi", OLD, automount.systemd),
     Scenario("crash", "scsi", OLD, restarts.crash, min_ttl=RESTART_TTL),
     Scenario("upgrade", "scsi", OLD, restarts.package_upgrade, min_ttl=RESTART_TTL),
     Scenario("removal", "scsi", OLD, restarts.package_removal),

@@ -98,3 +98,31 @@ def work(directory, stop, pause):
             count += 1
             time.sleep(pause)
     return count
+
+
+def numbered_block(number):
+    return b"%07d\n" % number * 512
+
+
+def write_and_verify(path, stop):
+    """Overwrites block 0, appends a block and reads both back, until `stop` exists.
+
+    Returns the number of rounds and the seconds of the longest.
+    """
+    fd, buffer = os.open(path, os.O_RDWR | os.O_DIRECT), mmap.mmap(-1, 4096)
+    count = longest = 0
+    while not os.path.exists(stop):
+        count += 1
+        start = time.monotonic()
+        for offset in (0, count * len(buffer)):
+            buffer[:] = numbered_block(count)
+            overwrite(fd, buffer, offset)
+            buffer[:] = bytes(len(buffer))
+            os.preadv(fd, [buffer], offset)
+            assert buffer[:] == numbered_block(count)
+        longest = max(longest, time.monotonic() - start)
+        with open("/run/rounds", "ab") as rounds:
+            rounds.write(b".")
+        time.sleep(0.05)
+    os.close(fd)
+    return count, longest

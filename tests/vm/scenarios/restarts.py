@@ -48,6 +48,8 @@ def power_cut(cluster):
         write_synced(node, path, files[path])
     expect_files(cluster, files)
     expect([key in old_keys for key in cluster.disk.keys(cluster.a)], [False, False], "old keys that remain")
+    wait_for("the arenas from before the power cut",
+             lambda: all(cluster.report(node)["quarantined_arenas"] == 0 for node in cluster.nodes), 90, 2)
 
 
 # Stops just before the mount does, and leaves unsynced data.
