@@ -774,6 +774,8 @@ LATE_HOST_MUTATIONS = [
     ("reboot: no grace period", "src/cluster/fencing/earlier_epochs.cc", "reboot.last, grace_)", "reboot.last, {})",
      "ARebootIsProof"),
     ("reboot: proves all earlier epochs", JOIN, "{node, beat.proven_from,", "{node, Epoch{1},", "ARebootProvesNothing"),
+    ("reboot: a discard needs no lease", "src/cluster/health/retrying_device.cc", "hooks_.ended && rt::now() >=",
+     "false && rt::now() >=", "ADiscardWaits"),
     ("pr: the grace period replaces the fence", "src/cluster/membership_ended.cc", "may_queue ?",
      "may_queue && false ?", "AQueuedWrite"),
     ("pr: earlier epochs are not verified", "src/cluster/reservation_agent.cc",

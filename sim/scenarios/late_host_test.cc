@@ -2,6 +2,7 @@
 #include <list>
 
 #include "cluster/fence_records.h"
+#include "cluster/health/retrying_device.h"
 #include "cluster/reservation_agent.h"
 #include "daemon/node.h"
 #include "meta/schema/features.h"
@@ -39,6 +40,7 @@ class LateHost : public testing::Test {
       config.host.boot_id = std::to_string(boots_.size());
       config.host.machine_id = machine_;
       config.membership.ttl = setup.ttl;
+      config.membership.beat_interval = std::min<Nanos>(500ms, setup.ttl / 6);
       config.locks.in_place_grace = 30s;
       if (!setup.reservations) return;
       config.fence_agent = &boots_.back().agent;
@@ -110,6 +112,35 @@ TEST_F(LateHost, ACloneWatchesOneWholeTtl) {
       EXPECT_EQ((rt::now() - begin) / 10s, 6);
       original.crash();
     });
+}
+
+TEST_F(LateHost, NewBlocksAreNotWrittenWithoutALease) {
+  int requests = 0;
+  play({.in_place = false, .ttl = 500ms}, [&] {
+    Mount& a = boot("a");
+    const File file = mark(a);
+    EXPECT_EQ(a.write(file, 0, filled('3')), 0);
+    a.host().set_partition(Partition::kBoth);
+    rt::sleep_for(500ms);
+    a.device().set_write_filter([&] { return ++requests > 0; });
+    rt::sleep_for(60s);
+    EXPECT_EQ(requests, 0);
+    a.host().set_partition(Partition::kNone);
+    EXPECT_EQ(a.fsync(file), 0);
+    a.close(file);
+  });
+}
+
+TEST_F(LateHost, ADiscardWaitsForTheLease) {
+  play({}, [&] {
+    cluster::RetryingDevice device(boot("a").device(), {3s, 30s});
+    const Time fenced = rt::now() + 60s;
+    device.start({.ended = [fenced] { return rt::now() >= fenced; },
+                  .lease_deadline = [] { return Time{}; }});
+    const Result<void> discarded = device.discard(128 * kMiB, 4 * kMiB);
+    ASSERT_FALSE(discarded);
+    EXPECT_EQ(discarded.error(), Reason::kFenced);
+  });
 }
 
 TEST_F(LateHost, ARebootIsProofAfterTheGracePeriod) {

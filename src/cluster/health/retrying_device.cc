@@ -113,6 +113,8 @@ Result<void> RetryingDevice::flush() {
 
 Result<void> RetryingDevice::discard(std::uint64_t offset, std::uint64_t length) {
   for (const std::uint64_t end = offset + length; offset < end; offset += block::kDiscardBytes) {
+    for (; hooks_.ended && rt::now() >= hooks_.lease_deadline(); rt::sleep_for(kLongestRepeatPause))
+      if (hooks_.ended()) return Reason::kFenced;
     const InFlight in_flight(in_flight_);
     ETCFS_CHECK(device_.discard(offset, std::min(block::kDiscardBytes, end - offset)));
   }

@@ -102,15 +102,12 @@ bool BlockIo::write_request(std::span<const Write> adjacent, bool durable) {
   buffers.reserve(adjacent.size());
   for (const Write& write : adjacent) buffers.push_back(write.bytes);
   const std::uint64_t first = adjacent.front().block;
-  // After the lease, another node may have taken over the file. No other node uses new blocks.
-  const bool needs_lease =
-      std::ranges::any_of(adjacent, [](const Write& write) { return write.in_place; });
+  // After the lease, another node may take over the file, and a clone of this host its arenas.
   for (;;) {
-    while (needs_lease && host_.lease_expired() && !stream_.fenced())
-      rt::sleep_for(kLeasePollInterval);
-    const Time not_after = needs_lease ? host_.lease_end() : Time::max();
+    for (; host_.lease_expired(); rt::sleep_for(kLeasePollInterval))
+      if (stream_.fenced()) return false;
     const auto written =
-        device_.write(first, buffers, {.not_after = not_after, .durable = durable});
+        device_.write(first, buffers, {.not_after = host_.lease_end(), .durable = durable});
     if (written) return true;
     if (written.error() == Reason::kTooLate) continue;  // the request was not submitted
     ETCFS_LOG_WARN("device write failed", log::field("block", first),

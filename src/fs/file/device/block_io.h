@@ -23,7 +23,7 @@ class BlockIo {
   struct Write {
     std::uint64_t block = 0;
     std::span<const std::byte> bytes;
-    bool in_place = false;   // overwrites committed data, so it needs a valid lease
+    bool in_place = false;   // overwrites committed data
     bool* failed = nullptr;  // set if the write fails
   };
   enum class Durability { kDurable, kNeedsFlush };
