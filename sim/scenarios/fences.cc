@@ -22,6 +22,12 @@ bool run_process(Mount& node, SimProcesses::Pid parent, const std::function<void
   return node.processes().is_stopped(pid);
 }
 
+// A forwarded write that a fence interrupts fails before the rejoin can stop its process.
+int write_or_retry(Mount& node, const File& file, std::uint64_t offset, std::string_view data) {
+  const int error = node.write(file, offset, data);
+  return error == EIO ? node.write(file, offset, data) : error;
+}
+
 // The programs of the shared workload. Each ignores the errors of its later calls.
 class Programs {
  public:
@@ -62,7 +68,7 @@ class Programs {
     const std::size_t failed_before = failed_joins();
     int error = 0;
     for (std::uint64_t at = 0; ready && running && error == 0; at++, pause_up_to(400ms))
-      error = node.write(log, at, "x");
+      error = write_or_retry(node, log, at, "x");
     if (error == EINTR && failed_joins() == failed_before && !disturbed_.contains(directory))
       cluster_.fail("stopped the primary of " + directory + " without a cause");
     if (error != 0 && error != EINTR)
@@ -149,14 +155,15 @@ class Programs {
     if (node.try_get(service + ".journal", old) != 0) return;
     if (node.try_open(service + ".journal", O_RDWR, journal) != 0) return;
     std::uint64_t at = old.size();
-    bool written = false;
+    bool has_written = false;
     for (std::uint64_t n = 1 + random_below(25); n > 0; n--, at += kRecordBytes) {
       const bool superseded = masters_[service] != owner;
       const std::string record = fmt::format("{:016}", ++serial_);
-      const int error = node.write(journal, at, record);
-      if (written && error == EIO)
+      const int error = write_or_retry(node, journal, at, record);
+      if (has_written && error == EIO)
         cluster_.fail(service + "'s master keeps its lock, but cannot write");
-      written = error == 0;
+      const bool written = error == 0;
+      has_written = has_written || written;
       if (written && superseded) cluster_.fail("two masters write to " + service);
       if (written && random_below(3) == 0 && node.fsync(journal) == 0)
         synced_[{service, at}] = record;

@@ -661,6 +661,26 @@ TEST(Rejoin, AHolderThatCannotWorkGivesUpItsLock) {
   }
 }
 
+TEST(Rejoin, AFailedDescriptorCountsAtTheNextRejoinOnly) {
+  with_pair([](Pair& p) {
+    p.add_files({"early", "late"});
+    const Pid early = p.fork(), late = p.fork();
+    p.open_as(early, "d/data");
+    p.cut();
+    EXPECT_EQ(p.a.write(p.data, 0, "new"), 0);
+    p.b.put("d/data", "by b");
+    p.heal();
+    EXPECT_EQ(p.a.write(p.open_as(late, "d/data"), 0, "new"), EIO);
+    p.lock_as(early, "e/early");
+    p.lock_as(late, "e/late");
+    rt::sleep_for(1s);
+    p.cut();
+    p.heal();
+    p.a.await_rejoin(2);
+    EXPECT_EQ(p.a.processes().stopped(), Pids{late});
+  });
+}
+
 TEST(Rejoin, ABarredProcessGivesUpTheLocksThatOnlyItHolds) {
   with_pair([](Pair& p) {
     p.add_files({"own", "shared"});

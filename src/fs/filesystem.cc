@@ -46,6 +46,7 @@ void Filesystem::retire(EndedEpoch& ended) {
   ended.places = impl_->status.places_of(uncommitted_inodes());
   impl_->recovery.retire(ended);
   ended.step_authors = impl_->step_authors.all();
+  ended.old_failures = impl_->stopper.old_failures();
   std::set<Ino> locked;
   for (const LegacyLock& lock : ended.legacy.locks) locked.insert(lock.ino);
   ended.places.merge(impl_->status.places_of({locked.begin(), locked.end()}));

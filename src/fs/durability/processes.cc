@@ -54,6 +54,11 @@ std::vector<ProcessDescriptor> holders_of(std::span<const LockedHandle::Owner> o
 }
 
 void Authors::add(const ProcessRef& process, Time first, Time last) {
+  if (Author* newest = all_.empty() ? nullptr : &all_.back();
+      newest && newest->process == process && first >= newest->last) {  // the usual write
+    newest->last = last;
+    return;
+  }
   merge(process, first, last);
   if (all_.size() <= kMaxAuthors) return;
   // Threads that were new may have turned out to be of one process. The excess is unidentified.

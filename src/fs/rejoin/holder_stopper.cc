@@ -27,7 +27,7 @@ bool HolderStopper::run(const StopHolders& stop) {
     if (!useless.empty() && d_.advisory.local().count() == before) return all_found;  // a shutdown
 
     useless = find_useless_locks();
-    if (useless.empty()) return all_found;
+    if (useless.empty()) break;
     for (const LockedHandle& lock : d_.opens.handles_of(useless)) {
       ETCFS_LOG_WARN("giving up an advisory lock, because its holder has lost changes",
                      log::field("ino", lock.ino.v));
@@ -35,6 +35,9 @@ bool HolderStopper::run(const StopHolders& stop) {
       d_.opens.note_lock_loss(lock, d_.stop_lock_holders);
     }
   }
+  for (const auto& [handle, file] : d_.opens.handles())
+    if (file.failed) note_old_failure(handle);
+  return all_found;
 }
 
 std::vector<LegacyLock> HolderStopper::find_useless_locks() {

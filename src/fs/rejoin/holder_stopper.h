@@ -22,7 +22,10 @@ class HolderStopper {
   };
   explicit HolderStopper(const Deps& deps) : d_(deps) {}
 
-  void note_old_failure(Handle handle) { old_failures_.insert(handle); }  // from before this fence
+  // The handles that had failed by the end of an earlier rejoin. A process that has taken a lock
+  // since then does not depend on them.
+  const std::set<Handle>& old_failures() const { return old_failures_; }
+  void note_old_failure(Handle handle) { old_failures_.insert(handle); }
   void note_discarded(const Authors& authors);
   // Blocks. False if the holder of some lost lock was not found.
   bool run(const StopHolders& stop);

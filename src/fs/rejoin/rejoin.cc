@@ -90,7 +90,7 @@ Rejoin::Rejoin(const Deps& deps, const EndedEpoch& ended)
       locks_(deps.locks, ended, versions_),
       coverage_(deps.processes, deps.opens) {
   for (const OpenDescriptor& open : ended.legacy.open)
-    if (open.failed) d_.stopper.note_old_failure(open.handle);
+    if (ended.old_failures.contains(open.handle)) d_.stopper.note_old_failure(open.handle);
   const StepNo committed = ended.end.value_or(EndedEpoch::End{}).committed;
   for (const meta::KeptStep& kept : ended.steps) {
     if (kept.number <= committed) continue;
