@@ -568,15 +568,20 @@ TEST(Rejoin, AReleasedLockCoversTheShellButNotAnotherLocksHolder) {
     with_pair([identified](Pair& p) {
       p.add_files({"primary", "shell"});
       const Pid primary = p.fork(), shell = p.fork();
-      p.lock_as(primary, "e/primary");
-      p.cut();
       const File lock = p.open_as(shell, "d/lock");
+      p.cut();
+      p.heal();  // the next epoch still knows who has opened the file
+      for (const char* path : {"d/lock", "e/primary", "e/shell"}) p.a.put(path, "old");
+      p.lock_as(primary, "e/primary");
+      EXPECT_EQ(p.a.syncfs(), 0);
+      p.cut();
       p.as(identified ? p.fork(shell) : 0, [&] { return p.a.lock(lock, kWholeFlock); });
       p.write_as(shell, "e/shell");
       EXPECT_EQ(p.a.try_close(lock, kWholeFlock.owner), 0);
       p.write_as(primary, "e/primary");
       p.lock_on_b(kWholeFlock);
       p.heal();
+      p.a.await_rejoin(2);
       EXPECT_EQ(p.written_files(), identified ? NameList{"primary"} : NameList{});
       EXPECT_EQ(p.a.processes().stopped(), identified ? Pids{} : Pids{primary});
     });

@@ -150,6 +150,8 @@ struct OpenDescriptor {
   bool failed = false;           // it changes nothing any more
   bool stops_holders = false;    // it lost a lock, so its processes change nothing any more
   bool holders_pending = false;  // they have yet to be found
+  std::int32_t opener = 0;       // a thread; not journaled
+  Time opened{};
 };
 
 // Bytes to be answered: pieces stay valid until the next blocking call or the end of this object.

@@ -57,6 +57,8 @@ void OpenFileTable::adopt(const OpenDescriptor& o) {
   file.unlocked = o.unlocked;
   file.stops_holders = o.stops_holders;
   file.holders_pending = o.holders_pending;
+  file.opener = o.opener;
+  file.opened = o.opened;
   if (o.failed) fail(o.handle, file);
   journal(o.handle, file);
   next_handle_ = std::max(next_handle_, o.handle + 1);
@@ -309,7 +311,9 @@ OpenDescriptor OpenFileTable::descriptor_of(Handle handle, const OpenFile& file)
           .unlocked = file.unlocked,
           .failed = file.failed,
           .stops_holders = file.stops_holders,
-          .holders_pending = file.holders_pending};
+          .holders_pending = file.holders_pending,
+          .opener = file.opener,
+          .opened = file.opened};
 }
 
 void OpenFileTable::journal(Handle handle, OpenFile& file) {
