@@ -5,6 +5,7 @@
 
 #include "daemon/node.h"
 #include "fs/filesystem.h"
+#include "sim/fakes/sim_device.h"
 #include "sim/fakes/sim_network.h"
 #include "sim/host/sim_host.h"
 #include "sim/scenarios/fixture.h"
@@ -222,6 +223,30 @@ TEST(LockMaster, AClientSeesConflictsAndCanGiveUp) {
     EXPECT_EQ(t.a.node.try_close(other.file, 2), 0);
     EXPECT_EQ(t.m.lock(5), 0);
     EXPECT_EQ(t.master(), "m");
+  });
+}
+
+TEST(LockMaster, ClientsLeaveAMasterWithASlowLink) {
+  with_trio([](Trio& t) {
+    EXPECT_EQ(t.b.lock(0), 0);
+    t.m.node.host().set_peer_faults({.late = 10'000, .late_max = 300ms});
+    for (const Time end = rt::now() + 4s; rt::now() < end; rt::sleep_for(50ms))
+      for (User* user : {&t.a, &t.b}) user->cycle(1);
+    EXPECT_NE(t.master(), "m");
+    EXPECT_EQ(t.a.lock(0), EWOULDBLOCK);
+  });
+}
+
+TEST(LockMaster, AnUnhealthyMasterStoresItsListsBeforeItIsFenced) {
+  with_trio([](Trio& t) {
+    EXPECT_EQ(t.b.lock(0), 0);
+    t.m.node.device().set_path(SimDevice::Path::kQueueing);
+    t.m.node.put("m/data", "new");
+    for (const Time end = rt::now() + 3s; rt::now() < end; rt::sleep_for(50ms))
+      for (User* user : {&t.m, &t.a}) user->cycle(1);
+    EXPECT_NE(t.master(), "m");
+    EXPECT_EQ(t.a.lock(0), EWOULDBLOCK);
+    t.m.node.device().set_path(SimDevice::Path::kWorking);
   });
 }
 

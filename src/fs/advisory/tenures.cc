@@ -62,7 +62,7 @@ StepNo Tenures::put_if_open(const Id& id, const peer::PeerId& member, const meta
 }
 
 std::optional<Tenures::Id> Tenures::open() {
-  if (!own_ && running()) {
+  if (!own_ && running() && d_.membership.healthy()) {
     own_ = Id{d_.guard.node(), d_.guard.epoch(), (d_.generation << 32) + ++opened_};
     const std::string record = meta::encode(meta::Tenure{.open = true});
     d_.stream.append({.mutations = {{key_of(*own_, self()), record}}});
@@ -91,8 +91,9 @@ bool Tenures::admit(const peer::Request& request, std::uint64_t tenure) {
 
 bool Tenures::join(const Id& id) {
   if (!parts_.contains(id)) {
-    const bool possible =
-        d_.channel.enabled() && id.node != d_.guard.node() && alive(master_of(id));
+    const bool possible = d_.channel.enabled() && id.node != d_.guard.node() &&
+                          alive(master_of(id)) && d_.membership.healthy() &&
+                          !slow_masters_.avoids(master_of(id), rt::now());
     if (!possible || !refresh() || !is_open(id)) return false;
     if (!parts_.contains(id)) add_part(id, {});
   }
@@ -173,7 +174,8 @@ void Tenures::attend(const Id& id) {
   const auto over = [&] { return part.state == State::kEnding || !running(); };
   while (!changed_.wait_until(rt::now() + interval, over)) {
     const bool healthy = is_own(id) ? serving() && lists_.maintain() : ping(id);
-    if (!healthy) end(id);
+    // A sick member leaves while it can still commit. Otherwise all lists could wait for its fence.
+    if (!healthy || !d_.membership.healthy()) end(id);
   }
   if (part.registered) {
     if (!running() || !lists_.store(id) || !running()) return;
@@ -191,7 +193,9 @@ void Tenures::attend(const Id& id) {
 
 bool Tenures::ping(const Id& id) {
   const meta::LockCall ping{.kind = meta::LockCall::Kind::kPing, .tenure = id.number};
-  return call(master_of(id), ping).status == meta::LockReply::Status::kDone;
+  const Time began = rt::now();
+  const bool done = call(master_of(id), ping).status == meta::LockReply::Status::kDone;
+  return !slow_masters_.note_request(master_of(id), began, rt::now()) && done;
 }
 
 // The ping comes first, so that the master watches the lease of every registered client.

@@ -20,6 +20,7 @@
 #include "meta/commit_stream.h"
 #include "meta/schema/lock_master.h"
 #include "peer/channel.h"
+#include "peer/slow_peers.h"
 
 namespace etcfs::fs {
 
@@ -116,6 +117,7 @@ class Tenures {
   std::optional<Id> own_;
   std::map<peer::PeerId, Time> leases_;  // of the clients of own_
   std::uint64_t opened_ = 0;
+  peer::SlowPeers slow_masters_;
 
   std::map<Id, Records> table_;  // all records in etcd
   Read last_read_;
