@@ -7,12 +7,14 @@
  * Abstraction: one append, which is buffered, then published by a step, then committed. A change of names
  * is the case in which the first two are one action. The request and the reply can be lost or late. Each
  * serving process may restart once, and each node may be fenced; the serving node then rejoins.
+ * It may also withdraw a write that is still buffered, whose writeback ends later.
  *
  * passes: AS_DESIGNED              the protocol
  * fails:  TENURE_NOT_CHECKED       a late request runs in a later tenure
  * fails:  TENURE_TOLD_EARLY        the sender learns a tenure before it has begun
  * fails:  TENURE_REUSED            a restarted process starts with the same tenure number
  * fails:  RECEIPT_WITHOUT_LOCK     the sender reads the receipt without acquiring the lock
+ * fails:  RECEIPT_WITHOUT_FILE     it acquires only the directory's lock
  * fails:  RECEIPT_IN_OWN_STEP      the receipt commits after the data
  * fails:  REPLY_BEFORE_COMMIT      the reply does not wait for the commit
  * fails:  RECEIPT_NOT_INHERITED    a restarted process restores the data and forgets its receipt
@@ -20,6 +22,9 @@
  * fails:  REJOIN_REPEATS           the serving node repeats the change after its fence
  * fails:  SENDER_NOT_CHECKED       the change is executed without a look at the sender's lease
  * fails:  SHOWN_BEFORE_COMMIT      a local program sees the change, and the rejoin then skips it
+ * fails:  WITHDRAWN_AFTER_STEP     a write is withdrawn although a step has its data
+ * fails:  WITHDRAWN_PUBLISHED      the late writeback of a withdrawn write publishes it
+ * fails:  WITHDRAWN_KEEPS_RECEIPT  a restarted process completes the receipt of a withdrawn write
  */
 
 mtype = { kNobody, kServer, kSender, kNone, kDone, kRefused };
@@ -34,6 +39,7 @@ byte tenure = 1, last_tenure = 1;
 bool buffered, has_receipt;     /* in the write buffer */
 bool step_data, step_receipt;   /* in the commit stream */
 bool replying, restarted, server_fenced, to_repeat;
+bool withdrawn;
 bool seen;                      /* by a local program */
 
 /* The channel and the sender. */
@@ -61,6 +67,17 @@ end:
        request = 0 }
   :: atomic { buffered -> buffered = false; step_data = true;
        step_receipt = has_receipt; has_receipt = false }
+#ifdef WITHDRAWN_AFTER_STEP
+  :: atomic { (buffered || step_data) && replying ->
+#else
+  :: atomic { buffered && replying ->
+#endif
+       buffered = false; has_receipt = false; replying = false; withdrawn = true; reply = kRefused }
+#ifdef WITHDRAWN_PUBLISHED
+  :: atomic { withdrawn && !server_fenced -> withdrawn = false; step_data = true }
+#elif defined(WITHDRAWN_KEEPS_RECEIPT)
+  :: atomic { withdrawn && restarted && lock == kServer -> withdrawn = false; receipt = true }
+#endif
 #ifdef RECEIPT_IN_OWN_STEP
   :: atomic { step_data -> step_data = false; stored++ }
   :: atomic { !step_data && step_receipt -> step_receipt = false; receipt = true }
@@ -116,8 +133,15 @@ end_waiting:
   :: skip ->                    /* a timeout, a lost connection or a restart */
 #ifndef RECEIPT_WITHOUT_LOCK
 end_locking:
-     atomic { lock == kNobody -> lock = kSender };
-     lock = kNobody;
+#ifdef TENURE_TOLD_EARLY
+     tenure == 0;
+#else
+     tenure != 1;               /* the directory's lock */
+#endif
+end_file:
+#ifndef RECEIPT_WITHOUT_FILE
+     CLEAN;                     /* the file's lock, which may be a loan of a later tenure */
+#endif
 #endif
      found = receipt;
      if

@@ -66,9 +66,9 @@ MUTATIONS = [
      "    if (file) continue;\n"
      "  for (const InodeRef& file : LeavingFiles().downgraded)\n"),
     ("release before flush", "src/cluster/locks/release.cc",
-     "  lock.begin_release(keep);\n",
-     "  lock.begin_release(keep);\n"
-     "  d_.writer.rewrite(lock, keep);\n"),
+     "  lock.begin_release(wanted);\n",
+     "  lock.begin_release(wanted);\n"
+     "  d_.writer.rewrite(lock, wanted);\n"),
     ("a want is ignored", "src/cluster/locks/release.cc",
      "  if (!lock->revocation().is(RevocationState::kNone) || !must_yield(*lock)) return;\n",
      "  return;\n"),
@@ -216,7 +216,7 @@ MUTATIONS = [
      "if (arena.map.free_blocks() == 0 ||",
      "if (arena.map.unwritten_blocks() > 0 || arena.map.free_blocks() == 0 ||"),
     ("a release restarts reads", "src/fs/kernel/release_gate.cc",
-     "  if (files_lost) drain_reads(fam, release);\n",
+     "  if (files_lost) drain_reads(fam, release, dirty);\n",
      ""),
     # Bugs of the checker, which cause false verdicts.
     ("checker: no exact search", "sim/history.cc", "exact_ = position <= exact_until_;", ""),
@@ -825,7 +825,7 @@ SHARING_MUTATIONS = [
     ("sharing: a downgrade keeps mappable pages", "src/fs/kernel/release_gate.cc",
      "d_.opens.may_be_mapped_writable(file->ino)", "false", "EveryAccess"),
     ("sharing: an answer precedes its writeback", "src/fs/handoff/query_responder.cc",
-     "if (!d_.io.flush(file))", "if (false)", "StatKeeps"),
+     "if (!store(file))", "if (false)", "StatKeeps"),
     ("sharing: an open gets no lock", "src/fs/namespace/lookup_ops.cc",
      "!request.only_inspects()", "false", "AnswerToAQuery"),
     ("sharing: a change leaves cached blocks", "src/fs/file/device/cached_blocks.cc",
@@ -899,11 +899,29 @@ FORWARD_MUTATIONS = [
 ]
 add_directed(FORWARD_MUTATIONS, "scenario_test Forwarding")
 
+SICK_PEER_MUTATIONS = [
+    ("sick peer: a local write is withdrawn", "src/fs/file/buffer/write_buffer.cc",
+     "data.receipts.may_withdraw()", "data.receipts.count() > 0", "TheServersOwnWrite"),
+    ("sick peer: a write in place is withdrawn", "src/fs/file/buffer/write_buffer.cc",
+     " && std::ranges::all_of(item.second.pieces, &Piece::is_new)", "", "AWriteToPreallocated"),
+    ("sick peer: a withdrawn write keeps its receipt", "src/fs/file/buffer/write_buffer.cc",
+     "receipts.withdraw(step);", "receipts.withdraw(step); step = {};", "AWithdrawnWriteTakes"),
+    ("sick peer: a reply shows a withdrawn write", "src/fs/forward/executor.cc",
+     "!change && deps.io.withdrawals() != withdrawals", "false", "NoReplyShows"),
+    ("sick peer: a failed write counts as partial", "src/fs/file/writeback/write_set_committer.cc",
+     "data.receipts.postpone(data.truncate.next_round());", "", "AWriteThatTheServerCannot"),
+    ("sick peer: a stalled borrower deletes its record", "src/cluster/locks/record_writer.cc",
+     "(step, lock.family(), kept);", "(step, lock.family(), {});", "AStalledBorrower"),
+    ("sick peer: a withheld file is lent", "src/cluster/locks/release.cc",
+     "if (stalled) return std::nullopt;", "", "AStalledLender"),
+]
+add_directed(SICK_PEER_MUTATIONS, "scenario_test SickPeer")
+
 # The rules of docs/architecture/loans.md. The fifth field is as above.
 LENDER, BORROWER = "src/cluster/locks/lender.cc", "src/cluster/locks/borrower.cc"
 LOAN_MUTATIONS = [
     ("loans: L1, a borrower's record covers nothing", "src/cluster/locks/lock_store.cc",
-     "record = record_of(borrowers_modes());", "record = record_of(LockModes{});", "AfterAFailedRecall"),
+     "record = record_of(claimed);", "record = record_of(LockModes{});", "AfterAFailedRecall"),
     ("loans: L1, a loan outlives the record", BORROWER,
      "||\n      !is_borrowing(lock, id))", "|| id == 0)", "AReplyThatOutlives"),
     ("loans: L2, a node lends without its lease", LENDER,

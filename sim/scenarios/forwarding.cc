@@ -15,6 +15,7 @@
 #include "base/memory_file.h"
 #include "daemon/node.h"
 #include "fs/durability/sync_request.h"
+#include "sim/fakes/sim_device.h"
 #include "sim/fakes/sim_kernel_cache.h"
 #include "sim/fakes/sim_kv.h"
 #include "sim/host/sim_host.h"
@@ -353,12 +354,26 @@ void Workload::end_fence(Member& member) {
   period++;
 }
 
+// Long enough, in most cases, for writes to be withdrawn and files to be withheld from a release.
+void stall_device(Mount& mount) {
+  using Path = SimDevice::Path;
+  const Nanos duration(random_below(2'500'000'000));
+  if (random_below(2) == 0)
+    mount.device().set_options({.turn = duration + 100ms});  // only writes, which outlast the stall
+  else
+    mount.device().set_path(random_below(2) == 0 ? Path::kFailing : Path::kQueueing);
+  rt::sleep_for(duration);
+  mount.device().set_options({});
+  mount.device().set_path(Path::kWorking);
+}
+
 void Workload::disturb(Member& member) {
   const std::string name = member.mount->host().name();
   const std::string other = members_[random_below(members_.size())].mount->host().name();
   const std::uint64_t kind = random_below(8);
   await_request();
   ETCFS_LOG_INFO("fault", log::field("node", name), log::field("kind", kind));
+  if (random_below(3) == 0) stall_device(*member.mount);
   if (kind < 3) return restart(member);
   if (kind < 5) return fence(member);
   if (kind == 5) return cluster_.network().reset(name, other);

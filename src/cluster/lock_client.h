@@ -21,6 +21,8 @@ struct LockOptions {
   Nanos changers_hold = 100ms;  // replaces the minimum if all waiters modify the directory
   Nanos round = 250ms;          // turns are shortened so that all waiters get one in this time
   Nanos maximum_hold = 200ms;
+  // An operation that has waited for this long may be behind a holder that cannot release.
+  Nanos stall() const { return 2 * round; }
   // An older request is skipped if its node leaves a free lock untaken for this long.
   Nanos want_patience = 50ms;
   // If not 0, acquire() fails with kTimeout this long after the node's lease has expired.
@@ -112,9 +114,18 @@ struct LockRelease {
   bool drops_files() const { return !lowered.none() || keep.files.none(); }
   bool lowers(Ino file) const { return lowered.at(file.index()) != LockMode::kNone; }
 
-  const LockModes held, keep;
-  const FileModes lowered;  // the files that are released or downgraded
-  const bool loan;          // a few files are lent or given back, and the lock record stays
+  // Takes files out of the release.
+  void withhold(const FileModes& files) {
+    withheld = merge(withheld, intersect(held.files, files));
+    keep.files = merge(keep.files, withheld);
+    lowered = LockRelease(held, keep).lowered;
+  }
+
+  const LockModes held;
+  LockModes keep;
+  FileModes withheld;  // see LockService::withhold()
+  FileModes lowered;   // the files that are released or downgraded
+  const bool loan;     // a few files are lent or given back, and the lock record stays
   bool closed = false;
 };
 

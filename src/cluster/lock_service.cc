@@ -317,6 +317,10 @@ const LockRelease* LockService::release_of(Family family) const {
 
 void LockService::close(Family family) { table_->find(family)->close(); }
 
+void LockService::withhold(Family family, const FileModes& files) {
+  table_->find(family)->withhold(files);
+}
+
 void LockService::release_idle(std::span<const Family> families) {
   for (Family family : families) evictor_->evict(family);
 }

@@ -131,6 +131,10 @@ class LockService {
   const LockRelease* release_of(Family family) const;
   // For LockClient::prepare_release(): from now on only what the release keeps is usable.
   void close(Family family);
+  // Also for prepare_release(): these files wait for a stalled device. Unless the node has nothing
+  // else of the family, the release keeps them. A loan then fails. After any other release, the
+  // node gives up all the rest, and then begins again.
+  void withhold(Family family, const FileModes& files);
   // Releases those of `families` that are idle, in the background.
   void release_idle(std::span<const Family> families);
   // Releases every lock. Blocks until that has committed.

@@ -172,10 +172,10 @@ struct Components : private FileHost {
 
   // handoff/
   ReleasePolicy policy{{io, hints, cache, opens, advisory}};
-  FileRevoker file_revoker{{d.stream, io, opens}};
+  FileRevoker file_revoker{{d.stream, d.locks, io, lifecycle, lease, opens, policy}};
   LockRevoker revoker{{coherence, d.locks, store, lease, cache, open_refs, loader, advisory,
                        file_revoker, trimmer}};
-  QueryResponder queries{{coherence, io, lease, cache, opens, options.bytes_per_answer}};
+  QueryResponder queries{{coherence, io, lifecycle, lease, cache, opens, options.bytes_per_answer}};
 
   // bodies/
   const MountWriteback writeback{{io, lifecycle, lease, options.soft}};
@@ -190,7 +190,7 @@ struct Components : private FileHost {
   // forward/
   const forward::Policy forward_policy{options.forwarding == Forwarding::kEager};
   forward::Activity activity;
-  forward::Routes routes;
+  forward::Routes routes{options.forwarding == Forwarding::kEager};
   forward::Registrations registrations{
       {coherence, d.keys, d.guard, d.stream, lifecycle, reader, cache, opens, open_refs}};
   forward::Forwarder forwarder{{d.keys, d.guard, d.stream, d.channel, lifecycle, lease, reader,
@@ -205,10 +205,10 @@ struct Components : private FileHost {
   forward::Services services{{coherence, d.guard, d.stream, d.membership, d.channel, d.locks,
                               lifecycle, hints, cache, opens, forward_policy, activity, routes,
                               registrations, orphan_poll, options}};
-  const forward::Executor::Deps executors{coherence,  d.keys,      d.guard,  d.stream,    d.locks,
-                                          io,         lease,       cache,    opens,       open_refs,
-                                          runner,     reaper,      barriers, lookup_body, data_body,
-                                          entry_body, rename_body, services};
+  const forward::Executor::Deps executors{coherence, d.keys,     d.guard,     d.stream, d.locks,
+                                          io,        lifecycle,  lease,       cache,    opens,
+                                          open_refs, runner,     reaper,      barriers, lookup_body,
+                                          data_body, entry_body, rename_body, services};
   forward::LoanAgent loans{
       {d.keys, d.channel, d.memory, io, lease, cache, opens, advisory, routes, services}};
   forward::InheritedReceipts inherited_receipts{

@@ -111,10 +111,24 @@ Outcome Acquisition::decide(LockModes needed, Extra extra) {
   }
 
   const Admission admission = admit(view(), d_.holders, lock_.held(), needed, skipped_);
-  if (!admission.admitted) return wait_in_queue(admission, needed);
+  if (!admission.admitted) {
+    const LockModes part = free_part(stale.blocked);
+    if (part.none()) return wait_in_queue(admission, needed);
+    return claim_from_view(merge(lock_.held(), part), /*keeps_request=*/true);
+  }
   const LockModes target = merge(lock_.held(), needed);
   const LockModes wide = widen(view(), d_.holders, target, extra.names, extra.files);
   return claim_from_view(merge(target, without(wide, stale.blocked)));
+}
+
+// All operations share one request. If that is stalled, those that need only what is free go ahead.
+LockModes Acquisition::free_part(const FileModes& blocked) const {
+  // A claim begins a new turn, which must not postpone a release.
+  if (!is_stalled() || !lock_.revocation().is(RevocationState::kNone)) return {};
+  return lock_.waiters().available_beyond(lock_.held(), [&](const LockModes& needed) {
+    return !conflict(needed.files, blocked) &&
+           admit(view(), d_.holders, lock_.held(), needed, skipped_).admitted;
+  });
 }
 
 bool Acquisition::probably_uncontended() const {
@@ -137,8 +151,9 @@ Outcome Acquisition::claim_optimistically(const LockModes& needed, Extra extra) 
                       /*uncontended=*/true);
 }
 
-Outcome Acquisition::claim_from_view(const LockModes& target) {
+Outcome Acquisition::claim_from_view(const LockModes& target, bool keeps_request) {
   LockStore::Claim claim = claim_for(target);
+  claim.keeps_request = keeps_request;
   for (const auto& [id, record] : view().records)
     if (id.holder == d_.holders.self() && id.is_grant()) claim.grants.insert(id.serial);
   // The assessment must precede the flush, which does not cover a node that dies during it.
@@ -147,16 +162,16 @@ Outcome Acquisition::claim_from_view(const LockModes& target) {
   if (stale.needs_flush && !d_.stale.flush()) return Outcome::kFailed;
   return finish_claim(target,
                       d_.store.claim_if_unchanged(claim, mirror_.read_at(), stale.removable),
-                      /*uncontended=*/!stale.others_remain);
+                      /*uncontended=*/!stale.others_remain && !keeps_request, keeps_request);
 }
 
-Outcome Acquisition::finish_claim(const LockModes& target, LockStore::Reply reply,
-                                  bool uncontended) {
+Outcome Acquisition::finish_claim(const LockModes& target, LockStore::Reply reply, bool uncontended,
+                                  bool keeps_request) {
   ++d_.counters.acquire_txns;
   if (reply.kind != ReplyKind::kClaimed) return observe(reply);
   invalidate_view();
   reply.data.requested = waited_;
-  lock_.request().close();  // the claim has deleted the request, or never stored it
+  if (!keeps_request) lock_.request().close();  // the claim has deleted it, or never stored it
   lock_.records().replace(target);
   d_.on_acquired(lock_, {.modes = target,
                          .data = std::move(reply.data),
@@ -187,7 +202,9 @@ Outcome Acquisition::wait_in_queue(const Admission& admission, const LockModes& 
     return Outcome::kRetry;
   }
   const auto own = view().requests.find(d_.holders.self());
-  const bool requested = own != view().requests.end() && own->second.modes.covers(needed);
+  // A stalled request must not keep other nodes from what no operation waits for any more.
+  const bool requested = own != view().requests.end() && own->second.modes.covers(needed) &&
+                         (!is_stalled() || needed.covers(own->second.modes));
   if (!requested && d_.store.can_request()) return send_request(needed, mirror_.read_at());
   // A grant deletes the request, which the RequestMirror reports.
   if (!watch_from_ && admission.grant_possible && !admission.grant_expected) {
@@ -297,7 +314,7 @@ Result<void> Acquirer::acquire(const LockNeed& need) {
   if (const FamilyLock* lock = table_.find(need.family); lock && lock->usable().covers(need.modes))
     return {};
   const LockTable::Pin lock(table_, need.family);
-  WaitQueue::Waiter waiter(lock->waiters(), need);
+  WaitQueue::Waiter waiter(lock->waiters(), need, rt::now());
   start(*lock);
   rt::Condition& progress = lock->waiters().progress();
   const auto done = [&] { return waiter.satisfied() || lifecycle_.ended(); };

@@ -57,12 +57,15 @@ class Acquisition {
   Outcome observe(LockStore::Reply& reply);
   Outcome read_view();
   Outcome decide(LockModes needed, Extra extra);
+  bool is_stalled() const { return lock_.waiters().longest_wait() >= d_.options.stall(); }
+  LockModes free_part(const FileModes& blocked) const;
 
   bool probably_uncontended() const;
   LockStore::Claim claim_for(const LockModes& target) const;
   Outcome claim_optimistically(const LockModes& needed, Extra extra);
-  Outcome claim_from_view(const LockModes& target);
-  Outcome finish_claim(const LockModes& target, LockStore::Reply reply, bool uncontended);
+  Outcome claim_from_view(const LockModes& target, bool keeps_request = false);
+  Outcome finish_claim(const LockModes& target, LockStore::Reply reply, bool uncontended,
+                       bool keeps_request = false);
 
   Outcome send_request(const LockModes& needed, Revision basis = {});
   Outcome wait_in_queue(const Admission& admission, const LockModes& needed);

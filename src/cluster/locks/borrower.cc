@@ -193,7 +193,7 @@ void Borrower::run(FamilyLock& lock, std::uint64_t id) {
     meta::Loans idle = idle_loans(lock, /*all=*/!served);
     pause = idle.size() == meta::kMaxLoansPerMessage ? Nanos{0} : kReturnInterval;
     if (!idle.empty()) {
-      if (!give_back(lock, idle)) return;
+      if (!give_back(lock, idle)) return end(lock);
       // If this is lost, the lender recalls the files when it needs them.
       (void)d_.client.send(*lender, {Kind::kReturn, family, std::move(idle)});
     } else if (lock.held().none() && !asked_.contains(family) &&

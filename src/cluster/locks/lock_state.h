@@ -91,6 +91,7 @@ class OwnRequest {
   bool pending() const { return state_ == State::kPending; }
   // True if a grant with this serial number would be accepted.
   bool awaits(Serial serial) const { return std::count(open_.begin(), open_.end(), serial) > 0; }
+  const std::vector<Serial>& awaited() const { return open_; }  // oldest first
   // A view older than this revision misses the outcome of the request.
   Revision deleted_at() const { return deleted_at_; }
 

@@ -103,7 +103,8 @@ LockStore::Reply LockStore::claim_if_unchanged(const Claim& claim, Revision read
   meta::Txn txn;
   txn.compares = {guard_.compare(), none_newer(keys_.family_locks(claim.family), read_at)};
   const Loads loads = add_claim(txn.success, claim);
-  txn.success.emplace_back(meta::DeleteOp{request_key(claim.family, self_), {}});
+  if (!claim.keeps_request)
+    txn.success.emplace_back(meta::DeleteOp{request_key(claim.family, self_), {}});
   for (const RecordId& id : stale)
     txn.success.emplace_back(meta::DeleteOp{record_key(claim.family, id), {}});
   add_view_reads(txn.failure, claim.family);
@@ -281,8 +282,15 @@ void LockStore::stage_record(meta::Step& step, Family family, const LockModes& m
   for (Serial serial : replaced_grants) step.erase(record_key(family, {self_, serial}));
 }
 
-void LockStore::stage_borrowers_record(meta::Step& step, Family family) const {
-  meta::LockRecord record = record_of(borrowers_modes());
+void LockStore::stage_withdrawal(meta::Step& step, Family family,
+                                 std::span<const Serial> grants) const {
+  step.erase(request_key(family, self_));
+  for (Serial serial : grants) step.erase(record_key(family, {self_, serial}));
+}
+
+void LockStore::stage_borrowers_record(meta::Step& step, Family family,
+                                       const LockModes& claimed) const {
+  meta::LockRecord record = record_of(claimed);
   record.borrower = true;
   step.put(record_key(family, {self_}), meta::encode(record));
 }

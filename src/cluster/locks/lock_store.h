@@ -25,7 +25,8 @@ class LockStore {
   struct Claim {
     Family family;
     LockModes held, target;
-    std::set<Serial> grants;  // deleted, because the record replaces them
+    std::set<Serial> grants;     // deleted, because the record replaces them
+    bool keeps_request = false;  // the node goes on waiting for more, at its place in the queue
   };
 
   struct Reply {
@@ -104,7 +105,9 @@ class LockStore {
 
   void stage_record(meta::Step& step, Family family, const LockModes& modes,
                     std::span<const Serial> replaced_grants) const;
-  void stage_borrowers_record(meta::Step& step, Family family) const;
+  void stage_borrowers_record(meta::Step& step, Family family, const LockModes& claimed) const;
+  // Deletes this node's request, and the grants with these serial numbers.
+  void stage_withdrawal(meta::Step& step, Family family, std::span<const Serial> grants) const;
   void stage_marks(meta::Step& step, Family family, const FileModes& marks) const;
   void stage_request(meta::Step& step, Family family, const Request& request) const;
   // Replaces the request with a grant if it is unchanged. A node that has deleted its request can

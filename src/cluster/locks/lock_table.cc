@@ -4,7 +4,8 @@
 
 namespace etcfs::cluster::locks {
 
-WaitQueue::Waiter::Waiter(WaitQueue& queue, LockNeed need) : queue_(queue), need_(std::move(need)) {
+WaitQueue::Waiter::Waiter(WaitQueue& queue, LockNeed need, Time since)
+    : queue_(queue), need_(std::move(need)), since_(since) {
   queue_.waiters_.push_back(this);
 }
 
@@ -15,13 +16,24 @@ bool WaitQueue::all_satisfied() const {
 }
 
 LockModes WaitQueue::needed_beyond(const LockModes& held, const FileModes& unavailable) const {
+  return available_beyond(
+      held, [&](const LockModes& needed) { return !conflict(needed.files, unavailable); });
+}
+
+LockModes WaitQueue::available_beyond(
+    const LockModes& held, const std::function<bool(const LockModes&)>& available) const {
   LockModes sum;
   for (const Waiter* waiter : waiters_) {
     if (waiter->satisfied_) continue;
     const LockModes needed = missing(held, waiter->need_.modes);
-    if (!conflict(needed.files, unavailable)) sum = merge(sum, needed);
+    if (available(needed)) sum = merge(sum, needed);
   }
   return sum;
+}
+
+Nanos WaitQueue::longest_wait() const {
+  const auto oldest = std::ranges::find_if_not(waiters_, &Waiter::satisfied);
+  return oldest == waiters_.end() ? Nanos{0} : rt::now() - (*oldest)->since_;
 }
 
 LockModes WaitQueue::sum_of(LockModes LockNeed::*part) const {
@@ -86,6 +98,17 @@ FamilyLock::Change::~Change() {
 bool FamilyLock::is_stray(const RecordId& own) const {
   return own.is_grant() && !records_.has_grant(own.serial) &&
          !(pinned() && activity_->request.awaits(own.serial));
+}
+
+// A release that blocks nothing else runs to its end, or a local writer could keep the files for
+// ever.
+void FamilyLock::withhold(const FileModes& files) {
+  if (!release_ || intersect(release_->lowered, files).none()) return;
+  const LockModes stalled{LockMode::kNone, intersect(held_.files, files)};
+  const LockModes blocked = borrowing_ ? records_.main() : claimed();
+  if (blocked == stalled && request().state() == OwnRequest::State::kNone) return;
+  release_->withhold(release_->loan ? held_.files : files);
+  notify();
 }
 
 Lending& FamilyLock::begin_lending() {
@@ -154,7 +177,7 @@ std::unique_ptr<LockRelease> LockTable::release(FamilyLock& lock) {
   ETCFS_ASSERT(done && done->closed && (done->loan || lock.has_uncommitted_steps()));
   if (!done->loan) {
     lock.lending_.reset();
-    lock.borrowing_.reset();
+    if (done->keep.none()) lock.borrowing_.reset();
   }
   lock.uncontended_at_ = {};
   set_held(lock, done->keep);

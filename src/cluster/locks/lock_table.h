@@ -22,7 +22,7 @@ class WaitQueue {
   // Queued during its lifetime. It stays satisfied even if the lock is lost before its fiber runs.
   class Waiter {
    public:
-    Waiter(WaitQueue& queue, LockNeed need);
+    Waiter(WaitQueue& queue, LockNeed need, Time since = {});
     ~Waiter();
     Waiter(const Waiter&) = delete;
     Waiter& operator=(const Waiter&) = delete;
@@ -32,6 +32,7 @@ class WaitQueue {
     friend class WaitQueue;
     WaitQueue& queue_;
     const LockNeed need_;
+    const Time since_;
     bool satisfied_ = false;
     std::optional<Serial> first_query_;  // the first one that was sent during this wait
   };
@@ -41,6 +42,10 @@ class WaitQueue {
   // What unsatisfied waiters need beyond `held`, except those that need an `unavailable` file.
   LockModes needed_beyond(const LockModes& held, const FileModes& unavailable = {}) const;
   LockModes needed() const { return sum_of(&LockNeed::modes); }  // by unsatisfied waiters, in all
+  // The same as needed_beyond(), for those whose missing part is `available`.
+  LockModes available_beyond(const LockModes& held,
+                             const std::function<bool(const LockModes&)>& available) const;
+  Nanos longest_wait() const;  // of an unsatisfied waiter
   // Whether a waiter has been satisfied with this file and has yet to run.
   bool is_about_to_use(std::uint32_t index) const;
   LockModes hints() const { return sum_of(&LockNeed::hint); }
@@ -94,6 +99,7 @@ class FamilyLock {
     ETCFS_ASSERT(release_ && !release_->closed);
     release_->closed = true;
   }
+  void withhold(const FileModes& files);  // see LockService
 
   // At most one of these exists. Each ends with the next release that changes the record.
   Lending* lending() const { return lending_.get(); }
@@ -129,6 +135,7 @@ class FamilyLock {
 
   // These exist only while the family is pinned, which keeps idle rows small.
   WaitQueue& waiters() { return activity().waiters; }
+  const WaitQueue& waiters() const { return activity_->waiters; }
   OwnRequest& request() { return activity().request; }
   rt::Condition& changed() { return activity().changed; }
 

@@ -29,10 +29,31 @@ void RecordWriter::replace(meta::Step& step, FamilyLock& lock, const LockModes& 
 
 StepNo RecordWriter::store_borrowers_record(FamilyLock& lock) {
   meta::Step step;
-  store_.stage_borrowers_record(step, lock.family());
+  store_.stage_borrowers_record(step, lock.family(), borrowers_modes());
   lock.records().replace(borrowers_modes());
   follow(step, lock);
   return stream_.append(std::move(step));
+}
+
+void RecordWriter::narrow_borrowers_record(meta::Step& step, FamilyLock& lock,
+                                           const LockModes& kept) {
+  std::erase_if(lock.borrowing()->files,
+                [&](const auto& file) { return kept.files.at(file.first) == LockMode::kNone; });
+  store_.stage_borrowers_record(step, lock.family(), kept);
+  lock.records().replace(kept);
+  follow(step, lock);
+}
+
+void RecordWriter::withdraw_request(FamilyLock& lock) {
+  if (lock.request().state() == OwnRequest::State::kNone) return;
+  const std::span<const Serial> grants = lock.request().awaited();
+  meta::Step step;
+  store_.stage_withdrawal(step, lock.family(),
+                          grants.last(std::min(grants.size(), stream_.limits().txn_ops / 2)));
+  (void)stream_.append(std::move(step));
+  store_.mark_suspect(lock.family());  // for the older grants, and for a request that arrives late
+  lock.request().close();
+  lock.request().expect({});
 }
 
 void RecordWriter::follow(meta::Step& step, FamilyLock& lock) {

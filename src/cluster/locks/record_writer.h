@@ -27,6 +27,10 @@ class RecordWriter {
   void rewrite(FamilyLock& lock, const LockModes& modes, std::vector<std::string> stray_keys = {});
   // Appends the record that must have committed before this node borrows a file.
   StepNo store_borrowers_record(FamilyLock& lock);
+  // Ends the other loans. The node must accept no further one under this record (L1).
+  void narrow_borrowers_record(meta::Step& step, FamilyLock& lock, const LockModes& kept);
+  // Gives up the node's request and any grant for it. A change of the record must follow at once.
+  void withdraw_request(FamilyLock& lock);
   // Rewrites the records if etcd differs from the table. The caller holds a Change. Blocks.
   void repair(FamilyLock& lock);
 

@@ -14,28 +14,48 @@ constexpr Nanos kEvictAllInterval = 100ms;
 constexpr std::size_t kMaxEvictionWorkers = 8;
 }  // namespace
 
+// A release that waits for the device blocks all that the node has of the family, so the rest goes
+// first. Nothing blocks between the parts: the node acquires and borrows nothing meanwhile.
 std::optional<StepNo> Releaser::release(FamilyLock& lock, const LockModes& keep) {
+  Released last = release_once(lock, keep, /*may_request=*/true);
+  while (!last.withheld.none()) {
+    if (const LockModes stalled{LockMode::kNone, last.withheld}; lock.held() != stalled)
+      last = release_once(lock, stalled, /*may_request=*/false);
+    if (!last.step || keep.covers(lock.held())) break;
+    last = release_once(lock, intersect(keep, lock.held()), /*may_request=*/false);
+  }
+  return last.step;
+}
+
+Releaser::Released Releaser::release_once(FamilyLock& lock, const LockModes& wanted,
+                                          bool may_request) {
   const FamilyLock::Change change(lock, RecordState::kReleasing);
   const auto obsolete = [&] { return d_.lifecycle.fenced() || lock.claimed().none(); };
   (void)d_.stream.wait_room(meta::Work::kCommit);
-  if (obsolete()) return std::nullopt;
-  lock.begin_release(keep);
+  if (obsolete()) return {};
+  lock.begin_release(wanted);
   std::vector<meta::Mutation> mutations = d_.client.prepare_release(lock.family(), *lock.release());
-  if (obsolete()) return std::nullopt;
+  if (obsolete()) return {};
 
   const rt::NoBlockScope atomic;
+  const LockModes keep = lock.release()->keep;
+  const bool stalled = !lock.release()->withheld.none();
+  if (stalled) d_.writer.withdraw_request(lock);  // it could neither use a grant nor pass it on
   meta::Step step = append_overflow(std::move(mutations), lock.records().grants().size());
   // A borrower's files are not its own to grant, and its operations will borrow them again.
   const bool owner = !lock.borrowing();
-  ETCFS_ASSERT(owner || keep.none());
+  ETCFS_ASSERT(owner || wanted.none());
   if (owner) add_grants(step, lock, keep);
-  d_.writer.replace(step, lock, keep);
-  if (owner) add_request(step, lock, keep);
+  if (owner || keep.none())
+    d_.writer.replace(step, lock, keep);
+  else
+    d_.writer.narrow_borrowers_record(step, lock, keep);
+  if (owner && may_request && !stalled) add_request(step, lock, keep);
   const std::unique_ptr<LockRelease> done = d_.table.release(lock);
   ++d_.counters.releases;
   const StepNo number = d_.stream.append(std::move(step));
   d_.client.on_released(lock.family(), *done);
-  return number;
+  return {number, done->withheld};
 }
 
 std::optional<StepNo> Releaser::lower(FamilyLock& lock, const LockModes& keep,
@@ -48,8 +68,10 @@ std::optional<StepNo> Releaser::lower(FamilyLock& lock, const LockModes& keep,
   const rt::NoBlockScope atomic;
   if (meta::Step step = append_overflow(std::move(mutations), 0); !step.mutations.empty())
     (void)d_.stream.append(std::move(step));
-  note();
+  const bool stalled = !lock.release()->withheld.none();
+  if (!stalled) note();
   d_.client.on_released(lock.family(), *d_.table.release(lock));
+  if (stalled) return std::nullopt;
   return d_.stream.last_appended();
 }
 
@@ -140,7 +162,12 @@ void Revoker::check(Family family) {
 }
 
 LockModes Revoker::keepable(const FamilyLock& lock) const {
-  return max_keep(lock.claimed(), d_.requests.of(lock.family()), d_.holders, lock.requesting());
+  const Requests& requests = d_.requests.of(lock.family());
+  LockModes keep = max_keep(lock.claimed(), requests, d_.holders, lock.requesting());
+  if (!lock.requesting() || lock.waiters().longest_wait() < d_.options.stall()) return keep;
+  // A stalled request keeps from the younger ones only what its operations need.
+  return merge(max_keep(lock.claimed(), requests, d_.holders, /*requesting=*/false),
+               intersect(keep, lock.waiters().needed()));
 }
 
 Pace Revoker::pace_of(const FamilyLock& lock, const Demand& demand) const {

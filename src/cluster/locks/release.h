@@ -29,10 +29,12 @@ class Releaser {
 
   // Has the client write back, and appends a step that reduces the pinned lock to `keep`. To save
   // commits, the step also carries grants for waiting peers and this node's next request. Returns
-  // nothing if the node was fenced or the family abandoned meanwhile. Blocks.
+  // nothing if the node was fenced or the family abandoned meanwhile. It keeps less if the client
+  // withholds files. Blocks.
   std::optional<StepNo> release(FamilyLock& lock, const LockModes& keep);
   // The same for a loan, which leaves the record alone. `note` runs just before the client forgets
-  // the files. Returns the last step that the next holder depends on. Blocks.
+  // the files. Returns the last step that the next holder depends on, or nothing if the files have
+  // stayed. Blocks.
   std::optional<StepNo> lower(FamilyLock& lock, const LockModes& keep,
                               const std::function<void()>& note);
   // Has the client answer a peer's query in place of a release. False if it declines. Blocks until
@@ -42,6 +44,11 @@ class Releaser {
   void commit_now(StepNo step) { (void)d_.stream.wait_committed(step); }
 
  private:
+  struct Released {
+    std::optional<StepNo> step;
+    FileModes withheld;
+  };
+  Released release_once(FamilyLock& lock, const LockModes& wanted, bool may_request);
   meta::Step append_overflow(std::vector<meta::Mutation> mutations, std::size_t own_grants);
   void add_grants(meta::Step& step, FamilyLock& lock, const LockModes& keep);
   std::string annotate(meta::Step& step, Family family, const std::vector<Grant>& grants);

@@ -120,10 +120,10 @@ class FileNumbers {
 class FamilyPins {
  public:
   bool any() const { return count_ > 0; }
-  // Blocks until `done`, which is evaluated whenever a pin ends.
+  // Blocks until the deadline or `done`, which is evaluated whenever a pin ends.
   template <class Done>
-  void wait(Done done) {
-    dropped_.wait(done);
+  bool wait_until(Time deadline, Done done) {
+    return dropped_.wait_until(deadline, done);
   }
 
  private:

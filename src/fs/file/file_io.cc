@@ -36,6 +36,7 @@ struct FileIo::Impl {
   meta::CommitStream& stream = d.store.stream;
   LazyGroup fibers{"file"};
   rt::Condition work;
+  std::uint64_t withdrawals = 0;
   FragmentedRanges fragmented{options.many_pieces};
   ExtentStore extents{{d.kv, d.store, d.space, d.host, fragmented, fibers, options.step_changes}};
   BlockIo io{d.space, d.device, stream, d.host, fibers};
@@ -130,6 +131,38 @@ void FileIo::add_receipt(InodeState& inode, std::shared_ptr<WriteReceipt> receip
 std::size_t FileIo::pending_receipts(const InodeState& inode) {
   return inode.data ? inode.data->receipts.count() : 0;
 }
+
+bool FileIo::gets_new_blocks(const InodeState& inode, std::uint64_t offset,
+                             std::size_t size) const {
+  const std::uint64_t end = blocks_of(offset + size);
+  for (std::uint64_t b = offset >> kBlockShift; b < end;) {
+    const MapRun target = impl_->policy.target(inode, b, end);
+    if (target.kind != MapRun::Kind::kHole) return false;
+    b += target.blocks;
+  }
+  return true;
+}
+
+bool FileIo::withdraw_forwarded(const InodeRef& inode) {
+  const DataUse data(inode);
+  if (!WriteBuffer::may_withdraw(*inode)) return false;
+  const std::lock_guard lock(data->lock);  // a writer in progress relies on the size
+  if (!WriteBuffer::may_withdraw(*inode) || impl_->stream.fenced()) return false;
+  Transaction txn(impl_->d.store);
+  impl_->buffer.withdraw(*inode, txn.step());
+  data->errors.take();
+  txn.put_inode(*inode);  // the times stay, because another step may have stored them
+  txn.commit();
+  impl_->withdrawals++;
+  return true;
+}
+
+std::uint64_t FileIo::withdrawals() const { return impl_->withdrawals; }
+
+void FileIo::limit_reads(Time deadline, const std::function<void()>& body) {
+  impl_->io.limit_reads(deadline, body);
+}
+
 void FileIo::write_allocated(const InodeRef& inode, std::uint64_t offset,
                              std::span<const std::byte> data) {
   impl_->writer.write_allocated(inode, offset, data);
@@ -183,6 +216,9 @@ Result<void> FileIo::sync_all(std::optional<VolumeId> only) {
 }
 bool FileIo::is_dirty(const InodeState& inode) const {
   return inode.is_regular() && needs_flush(inode);
+}
+bool FileIo::is_in_writeback(const InodeState& inode) {
+  return inode.data && !inode.data->buffered.sets().empty();
 }
 std::uint64_t FileIo::dirty_bytes() const { return impl_->buffer.bytes(); }
 

@@ -38,6 +38,10 @@ struct LegacyFile;
 struct UncommittedWrite;
 struct WriteReceipt;
 
+// Work that another node waits for looks for a way around this node's device after so long. It is
+// well within the timeout of a forwarded request.
+inline constexpr Nanos kDevicePatience = 250ms;
+
 // The result of FileIo::add_checksums(), in blocks.
 struct AddedSums {
   std::uint64_t next = 0;  // where to continue; 0 at the end of the file
@@ -94,6 +98,15 @@ class FileIo {
   // Directly after the write() of a forwarded request; see WriteReceipts. Neither blocks.
   static void add_receipt(InodeState& inode, std::shared_ptr<WriteReceipt> receipt);
   static std::size_t pending_receipts(const InodeState& inode);
+  // For `admit` of write(): whether these bytes would all go to new blocks. Does not block.
+  bool gets_new_blocks(const InodeState& inode, std::uint64_t offset, std::size_t size) const;
+  // Undoes the file's unpublished forwarded writes, if it has no other changes and they can be
+  // undone. It does not wait for their writeback, which then ends without a pin and without effect.
+  bool withdraw_forwarded(const InodeRef& inode);
+  // How often that has happened. If this has changed, a state seen earlier may never be stored.
+  std::uint64_t withdrawals() const;
+  // Runs `body`, whose reads of file data from the device fail with kTimeout at the deadline.
+  void limit_reads(Time deadline, const std::function<void()>& body);
   // After write() has failed for lack of space: tries the parts of the data that fill no hole.
   void write_allocated(const InodeRef& inode, std::uint64_t offset,
                        std::span<const std::byte> data);
@@ -178,6 +191,7 @@ class FileIo {
   Result<void> load_extents(const InodeRef& inode);
   // A regular file with anything to flush (dirty blocks, pending cut, times)? Does not block.
   bool is_dirty(const InodeState& inode) const;
+  static bool is_in_writeback(const InodeState& inode);  // does not block
   std::uint64_t dirty_bytes() const;
   // Something else about the inode has changed than its bytes: brings the memory file up to date.
   void keep(const InodeState& inode);

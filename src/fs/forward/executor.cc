@@ -8,6 +8,7 @@
 #include "fs/damage/damage.h"
 #include "fs/file/attributes.h"
 #include "fs/file/buffer/write_receipts.h"
+#include "fs/lifecycle/task_set.h"
 #include "fs/permissions/permissions.h"
 #include "meta/schema/xattrs.h"
 
@@ -44,9 +45,12 @@ Reply Executor::execute(const Deps& deps, const peer::Request& from, const Reque
     return {.verdict = Verdict::kOtherTenure, .tenure = tenure};
   if (change) deps.cache.uncommitted().yield_to_local(request.ino.family());
   Executor executor(deps, from, request, tenure);
+  const std::uint64_t withdrawals = deps.io.withdrawals();
   Result<Reply> reply = executor.dispatch();
+  // The reply may show a write that has been withdrawn since.
+  if (!change && deps.io.withdrawals() != withdrawals) reply = Reason::kTooLate;
   if (!reply) return {.verdict = executor.admit() ? Verdict::kRefused : Verdict::kOtherTenure};
-  metrics::add(metrics::Counter::kServedOperations);
+  if (reply->verdict != Verdict::kRefused) metrics::add(metrics::Counter::kServedOperations);
   reply->tenure = tenure;
   return std::move(*reply);
 }
@@ -100,9 +104,27 @@ Result<InodeRef> Executor::lock_inode() {
 }
 
 Result<void> Executor::flush(const InodeRef& pinned) {
-  const Result<void> flushed = d_.io.flush(pinned);
-  if (!flushed) d_.opens.note_failed_writeback(pinned->ino);
-  return flushed;
+  const auto withdraw = [&d = d_, pinned, before = d_.io.withdrawals()] {
+    if (d.io.withdraw_forwarded(pinned)) d.services.fail(pinned->ino.family());
+    return d.io.withdrawals() != before && !d.io.is_dirty(*pinned);  // also by another request
+  };
+  const auto flushed = std::make_shared<Result<void>>();
+  TaskSet writeback(d_.lifecycle);
+  writeback.start([&d = d_, pinned, flushed, withdraw] {
+    *flushed = d.io.flush(pinned);
+    if (!*flushed && !withdraw()) d.opens.note_failed_writeback(pinned->ino);
+  });
+  while (!writeback.wait_for(kDevicePatience))
+    if (withdraw()) return Reason::kTimeout;
+  return *flushed;
+}
+
+template <class Body>
+auto Executor::limit_reads(Body body) -> decltype(body()) {
+  decltype(body()) result = Reason::kTimeout;
+  d_.io.limit_reads(rt::now() + kDevicePatience, [&] { result = body(); });
+  if (!result && result.error() == Reason::kTimeout) d_.services.fail(family_);
+  return result;
 }
 
 Result<Reply> Executor::show(const InodeRef& inode, Reply reply, StepNo step) {
@@ -195,7 +217,8 @@ Result<Reply> Executor::read() {
     const Pin pin = d_.runner.pin(file);
     d_.kernel.break_leases(file->ino, /*writes=*/false);
     d_.kernel.before_forwarded_read(*file, request_.offset, std::min(size, rest));
-    ETCFS_TRY(const ReadReply data, d_.data.read(file, request_.offset, size));
+    ETCFS_TRY(const ReadReply data,
+              limit_reads([&] { return d_.data.read(file, request_.offset, size); }));
     for (const auto piece : data.pieces)
       bytes.append(reinterpret_cast<const char*>(piece.data()), piece.size());
     if (bytes.size() > kMaxTransferBytes || !d_.lease.valid()) return kNeedsLock;
@@ -232,10 +255,19 @@ bool Executor::may_write_at(const InodeState& file, std::uint64_t offset,
   if (offset != expected && d_.opens.may_be_mapped_writable(file.ino)) return false;
   // Bytes that are overwritten in place would be visible without the receipt.
   if (offset < file.size() && !d_.io.always_redirects(file)) return false;
+  // Such a write cannot be withdrawn, so it would tie other nodes' files to this node's device.
+  if (!d_.opens.has_writers(file.ino) && !d_.io.gets_new_blocks(file, offset, request_.data.size()))
+    return false;
   // The kernel may have split a local append; see SplitAppends.
   if (request_.append && d_.opens.has_cached_writers(file.ino)) return false;
   return admit() &&
          FileIo::pending_receipts(file) < WriteReceipts::limit(d_.stream.limits().txn_ops);
+}
+
+// Their requests in progress do not wait for the commit of a forwarded write.
+bool Executor::has_local_readers(Ino file) const {
+  const OpenInfo* open = d_.opens.info(file);
+  return open && (open->user_handles > open->writers || open->read_writers > 0);
 }
 
 // Nothing has blocked since the write, so the journal gets this step together with the data.
@@ -270,28 +302,36 @@ Result<Reply> Executor::write() {
     resized = offset + w.data.size() > file->size();
     return may_write_at(*file, offset, request->expected_offset());
   };
-  ETCFS_TRY(const DataBody::Changed written, d_.data.write(who_, file, w, nullptr));
+  ETCFS_TRY(const DataBody::Changed written,
+            limit_reads([&] { return d_.data.write(who_, file, w, nullptr); }));
   const std::shared_ptr<WriteReceipt> receipt = accept_write(*file, written.offset);
   change_.files = {file->ino};
   note_changed({});
   std::optional<StepNo> step;
-  request->complete_for_sender(file, written.offset, resized, [&] {
+  const bool readable = has_local_readers(file->ino);
+  const bool told = request->complete_for_sender(file, written.offset, resized, [&] {
     if (!step) step = store_write(file, *receipt);
     if (step) (void)d_.stream.wait_committed(*step);
     uncommitted_->admit_truncate();
   });
   request.reset();
   d_.kernel.break_leases(file->ino, /*writes=*/true);
+  receipt->hidden = !readable && !told;
   if (!step) step = store_write(file, *receipt);
+  receipt->hidden = false;
   // The sender acquires the lock, whose release stores or discards the data.
   if (!step) return Reply{.verdict = Verdict::kUnknown};
   pin.reset();
+  // The sender may use the receipt's slot again, so even a refusal waits for the commit.
+  if (receipt->withdrawn) return finish_change(*step, {.verdict = Verdict::kRefused});
   return finish_change(*step, {.offset = written.offset});
 }
 
-// Returns the step whose commit completes the write.
+// Returns the step whose commit completes or withdraws the write.
 std::optional<StepNo> Executor::store_write(const InodeRef& pinned, WriteReceipt& receipt) {
-  if ((!flush(pinned) && d_.io.is_dirty(*pinned)) || d_.stream.fenced()) return std::nullopt;
+  const Result<void> flushed = flush(pinned);
+  if (receipt.withdrawn) return pinned->stored_by();
+  if ((!flushed && d_.io.is_dirty(*pinned)) || d_.stream.fenced()) return std::nullopt;
   if (std::exchange(receipt.completed, true)) return pinned->stored_by();
   // A truncate may have removed the data before any transaction had all of it.
   return d_.stream.append({.mutations = {{receipt.key, receipt.complete}}});

@@ -3,7 +3,8 @@
 //
 // Each body runs within a tenure, and uses no other family, so at most it recalls a loan. A reply
 // follows the commit of all that it shows or has changed. Any error is a refusal, after which the
-// sender executes the operation itself and gets the error there.
+// sender executes the operation itself and gets the error there. So is a long wait for the device,
+// unless this node's own programs use the file.
 #pragma once
 
 #include <optional>
@@ -27,6 +28,7 @@ class Executor {
     meta::CommitStream& stream;
     const cluster::LockService& locks;
     FileIo& io;
+    Lifecycle& lifecycle;
     const LeaseMonitor& lease;
     MetadataCache& cache;
     OpenFileTable& opens;
@@ -67,10 +69,14 @@ class Executor {
   Result<InodeRef> lock_inode();
   // Replies once the inode's present state and `step` have committed.
   Result<Reply> show(const InodeRef& inode, Reply reply, StepNo step = {});
+  // Withdraws the file's forwarded writes, if possible, when the device fails or takes long.
   Result<void> flush(const InodeRef& pinned);
+  template <class Body>
+  auto limit_reads(Body body) -> decltype(body());
 
   Result<InodeRef> lock_for_write(KernelCoherence::Write& request);
   bool may_write_at(const InodeState& file, std::uint64_t offset, std::uint64_t expected) const;
+  bool has_local_readers(Ino file) const;
   std::shared_ptr<WriteReceipt> accept_write(InodeState& file, std::uint64_t offset);
   std::optional<StepNo> store_write(const InodeRef& pinned, WriteReceipt& receipt);
 

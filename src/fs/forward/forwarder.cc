@@ -32,7 +32,9 @@ Reply Forwarder::send_patiently(Route& route, Request& request, bool is_current)
     if (route.dropped || !d_.lease.serving() || rt::cancelled()) break;
     request.tenure = route.tenure;
     const std::uint64_t grants = route.grants.count();
+    const Time began = rt::now();
     reply = send(d_.channel, route.server, request, kRequestTimeout);
+    d_.routes.note_request(route, began);
     route.tenure = std::max(route.tenure, reply.tenure);
     const auto overtaken = [&](Ino ino) { return route.grants.include(ino, grants); };
     if (reply.verdict == Verdict::kDone && is_current &&
@@ -129,16 +131,24 @@ Result<Forwarder::Outcome> Forwarder::resolve(const std::shared_ptr<Change>& cha
   return *change->outcome;
 }
 
-Result<Forwarder::Outcome> Forwarder::read_receipt(std::uint64_t id, Ino changed) {
-  const auto lock = [changed](Attempt& a) -> Result<void> {
-    // The directory's lock ends the tenure, and shows that the file's lock is no loan.
-    const bool names = a.names(changed.family(), LockMode::kExclusive) != nullptr;
-    const bool file = changed.is_directory() ||
-                      a.file(changed.family(), changed.index(), LockMode::kExclusive) != nullptr;
-    return names && file ? Result<void>{} : Reason::kRetry;
+Result<void> Forwarder::await_lock(Ino ino, LockMode mode) {
+  const auto lock = [ino, mode](Attempt& a) -> Result<void> {
+    const bool held = ino.is_directory() ? a.names(ino.family(), mode) != nullptr
+                                         : a.file(ino.family(), ino.index(), mode) != nullptr;
+    return held ? Result<void>{} : Reason::kRetry;
   };
-  for (Result<void> locked; !(locked = d_.runner.run(Access::kRead, lock));)
-    if (locked.error() != Reason::kTimeout) return locked.error();
+  for (;;) {
+    Result<void> locked = d_.runner.run(Access::kRead, lock);
+    if (locked || locked.error() != Reason::kTimeout) return locked;
+  }
+}
+
+Result<Forwarder::Outcome> Forwarder::read_receipt(std::uint64_t id, Ino changed) {
+  // The directory's lock proves that the tenure is over, and after that the file's lock proves that
+  // the write has ended. One request for both would block the directory while the file is stuck.
+  ETCFS_CHECK(await_lock(Ino(changed.family(), 0),
+                         changed.is_directory() ? LockMode::kExclusive : LockMode::kShared));
+  if (!changed.is_directory()) ETCFS_CHECK(await_lock(changed, LockMode::kExclusive));
   const meta::ReceiptKey key{d_.guard.node(), d_.guard.epoch(), id % meta::kReceiptSlots};
   ETCFS_TRY(const auto stored, d_.reader.range({.key = meta::receipt_key(d_.keys, key)}));
   // The scrubber deletes the receipts of an ended epoch, so the read must lie within the lease.

@@ -91,6 +91,7 @@ class Forwarder {
   std::shared_ptr<Change> begin_change(std::uint64_t id, Registrations::Expected expected);
   void end_change(const std::shared_ptr<Change>& change, Result<Outcome> outcome);
   Result<Outcome> resolve(const std::shared_ptr<Change>& change, Ino changed);
+  Result<void> await_lock(Ino ino, LockMode mode);
   Result<Outcome> read_receipt(std::uint64_t id, Ino changed);
 
   const Deps d_;

@@ -16,6 +16,7 @@ std::optional<peer::PeerId> LoanAgent::lender_of(Family family) const {
   const std::shared_ptr<Route> route = d_.routes.find(family);
   if (!route || !d_.lease.serving() || d_.opens.discarded().has_file_of(family))
     return std::nullopt;
+  if (!d_.lease.healthy()) return std::nullopt;  // a borrower's record blocks all files
   return route->server;
 }
 
@@ -25,14 +26,16 @@ bool LoanAgent::await_lending(Family family, bool exclusive) {
 
 meta::LoanReply LoanAgent::send(const peer::PeerId& to, const meta::LoanRequest& request) {
   const bool borrows = request.kind == meta::LoanRequest::Kind::kBorrow;
+  const Time began = rt::now();
   const peer::Reply sent = d_.channel.call(to, peer::Service::kLoans, meta::encode(request),
                                            rt::now() + (borrows ? kBorrowTimeout : kRecallTimeout));
-  if (sent.delivery == peer::Delivery::kReplied)
-    return meta::decode_loan_reply(sent.payload).value_or({});
+  const bool replied = sent.delivery == peer::Delivery::kReplied;
   if (const std::shared_ptr<Route> route = d_.routes.find(request.family);
-      route && route->server == to)
-    d_.routes.drop(*route);
-  return {};
+      route && route->server == to) {
+    d_.routes.note_request(*route, began);
+    if (!replied) d_.routes.drop(*route);
+  }
+  return replied ? meta::decode_loan_reply(sent.payload).value_or({}) : meta::LoanReply{};
 }
 
 LoanAgent::Use LoanAgent::use_of(Ino file) const {

@@ -9,6 +9,7 @@
 #include "base/ids.h"
 #include "cluster/lock_modes.h"
 #include "peer/channel.h"
+#include "peer/slow_peers.h"
 #include "rt/rt.h"
 
 namespace etcfs::fs::forward {
@@ -45,6 +46,8 @@ struct Route {
 
 class Routes {
  public:
+  explicit Routes(bool keeps_slow) : keeps_slow_(keeps_slow) {}  // true for the eager policy
+
   // Null if there is none.
   std::shared_ptr<Route> find(Family family) const {
     if (routes_.empty()) return nullptr;
@@ -68,7 +71,11 @@ class Routes {
     if (const auto found = routes_.find(family); found != routes_.end())
       found->second->grants.add(std::move(files));
   }
-  // The caller keeps the route alive.
+  bool avoids(const peer::PeerId& server) const { return slow_.avoids(server, rt::now()); }
+  // For these two, the caller keeps the route alive.
+  void note_request(Route& route, Time began) {
+    if (!keeps_slow_ && slow_.note_request(route.server, began, rt::now())) drop(route);
+  }
   void drop(Route& route) {
     if (!std::exchange(route.dropped, true)) routes_.erase(route.family);
   }
@@ -78,6 +85,8 @@ class Routes {
     return rt::now() >= route.offered + 3 * kOfferInterval;
   }
 
+  const bool keeps_slow_;
+  peer::SlowPeers slow_;
   std::map<Family, std::shared_ptr<Route>> routes_;
 };
 

@@ -26,7 +26,7 @@ bool Services::may_forward(Family family) const {
 
 bool Services::may_serve(Family family) const {
   return may_forward(family) && family != kRenameFamily &&
-         WriteReceipts::limit(d_.stream.limits().txn_ops) > 0;
+         WriteReceipts::limit(d_.stream.limits().txn_ops) > 0 && d_.membership.healthy();
 }
 
 // A large file that no other node has wanted since it was opened. A service would take its lock.
@@ -167,6 +167,11 @@ void Services::end(Service& service, Review why) {
   service.changed.notify_all();
 }
 
+void Services::fail(Family family) {
+  if (const auto found = services_.find(family); found != services_.end())
+    end(*found->second, Review::kFailed);
+}
+
 void Services::withdraw(const Service& service) {
   const Nanos lasted = rt::now() - service.began;
   Usage& usage = d_.activity.usage(service.family);
@@ -217,6 +222,9 @@ Verdict Services::on_offer(const peer::PeerId& server, Family family) {
   if (!d_.policy.accepts(usage, rt::now()) || has_private_file(family) ||
       (in_use && !may_forward(family)))
     return Verdict::kRefused;
+  // The request for the whole family would wait for this node, and all others behind it.
+  if (!d_.membership.healthy() && d_.cache.find_family(family)) return Verdict::kRefused;
+  if (d_.routes.avoids(server)) return in_use ? Verdict::kRefused : Verdict::kDone;
   if (const auto own = services_.find(family); own != services_.end()) {
     if (own->second->review == Review::kContinue && d_.guard.node() < server.node)
       return Verdict::kOtherTenure;

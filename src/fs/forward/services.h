@@ -59,7 +59,8 @@ class Services {
   bool has_tenure(Family family, std::uint64_t tenure) const;
   bool has_tenure(Family family) const;  // any
 
-  // Neither blocks.
+  // None of these blocks.
+  void fail(Family family);  // ends the service, because this node's device delays the senders
   Verdict on_offer(const peer::PeerId& server, Family family);
   void on_end(const peer::PeerId& server, const Request& request);
 

@@ -3,20 +3,44 @@
 #include <algorithm>
 
 #include "base/log.h"
+#include "fs/lifecycle/task_set.h"
 
 namespace etcfs::fs {
+namespace {
+
+void remove_withheld(const LockRelease& release, LeavingFiles& files) {
+  if (release.withheld.none()) return;
+  for (auto* list : {&files.released, &files.downgraded})
+    std::erase_if(*list, [&](const InodeRef& file) {
+      return release.withheld.at(file->ino.index()) != LockMode::kNone;
+    });
+}
+
+}  // namespace
 
 std::vector<Ino> FileRevoker::finish(FamilyState& fam, const LockRelease& release,
-                                     const LeavingFiles& files) {
+                                     LeavingFiles files) {
   const auto pinned = [](const InodeRef& file) { return file->pins.any(); };
   const auto changing = [](const InodeRef& file) { return file->pins.any_writer(); };
-  fam.pins.wait([&] {
+  const auto idle = [&] {
+    remove_withheld(release, files);
     return !fam.files.has_pinned_deletion(release) &&
            std::ranges::none_of(files.released, pinned) &&
            std::ranges::none_of(files.downgraded, changing);
-  });
-  write_back(files);
+  };
+  while (!fam.pins.wait_until(rt::now() + kDevicePatience, idle)) note_stall(fam);
+  // A flush that its caller has stopped waiting for has no pin, and may be repeating a failed
+  // write.
+  const auto writing = [](const InodeRef& file) { return FileIo::is_in_writeback(*file); };
+  do {
+    write_back(fam, release, files);
+    remove_withheld(release, files);
+  } while (std::ranges::any_of(dirty_files(files), writing));
   return drop_unwritten(files);
+}
+
+void FileRevoker::note_stall(const FamilyState& fam) {
+  if (!d_.lease.healthy()) d_.locks.withhold(fam.family, d_.policy.files_in_io(fam));
 }
 
 void FileRevoker::forget(const FamilyState& fam, const LockRelease& release) {
@@ -27,15 +51,30 @@ void FileRevoker::forget(const FamilyState& fam, const LockRelease& release) {
     }
 }
 
-void FileRevoker::write_back(const LeavingFiles& files) {
+std::vector<InodeRef> FileRevoker::dirty_files(const LeavingFiles& files) const {
   std::vector<InodeRef> dirty;
   for (const auto* list : {&files.released, &files.downgraded})
     for (const InodeRef& inode : *list)
       if (d_.io.is_dirty(*inode)) dirty.push_back(inode);
-  // One device flush covers all files. The calls for single files then collect their errors.
-  (void)d_.io.flush_many(dirty);
-  for (auto& inode : dirty)
-    if (!d_.io.flush(inode)) d_.opens.note_failed_writeback(inode->ino);
+  return dirty;
+}
+
+void FileRevoker::write_back(const FamilyState& fam, const LockRelease& release,
+                             LeavingFiles files) {
+  const std::vector<InodeRef> dirty = dirty_files(files);
+  if (dirty.empty()) return;
+  TaskSet writeback(d_.lifecycle);
+  writeback.start([this, dirty] {
+    // One device flush covers all files. The calls for single files then collect their errors.
+    (void)d_.io.flush_many(dirty);
+    for (const InodeRef& inode : dirty)
+      if (!d_.io.flush(inode)) d_.opens.note_failed_writeback(inode->ino);
+  });
+  while (!writeback.wait_for(kDevicePatience)) {
+    note_stall(fam);
+    remove_withheld(release, files);
+    if (dirty_files(files).empty()) return;
+  }
 }
 
 // Data that the last writeback could not store is reported as lost. Writing it without the lock

@@ -1,7 +1,9 @@
 #include "fs/handoff/query_responder.h"
 
 #include <algorithm>
+#include <memory>
 
+#include "fs/lifecycle/task_set.h"
 #include "meta/schema/query_answer.h"
 
 namespace etcfs::fs {
@@ -23,14 +25,25 @@ std::string QueryResponder::answer(Family f, const FileModes& files) {
     if (file->gone() || file->rec().nlink == 0) continue;
     meta::Inode& record = answer.files[file->ino] = describe(*file);
     if (!d_.io.is_dirty(*file)) continue;
-    const Pin pin(d_.cache, file);
-    if (!d_.io.flush(file)) {
-      d_.opens.note_failed_writeback(file->ino);
-      return {};
-    }
+    if (!store(file)) return {};
     if (!d_.io.is_dirty(*file) && file->rec().nlink > 0) record = describe(*file);
   }
   return meta::encode(answer);
+}
+
+// No part of the family can be released meanwhile, so this does not wait for a stalled device.
+bool QueryResponder::store(const InodeRef& file) {
+  const Pin pin(d_.cache, file);
+  const std::uint64_t withdrawals = d_.io.withdrawals();
+  const auto stored = std::make_shared<bool>();
+  TaskSet writeback(d_.lifecycle);
+  writeback.start([this, file, stored] {
+    *stored = d_.io.flush(file).has_value();
+    if (!*stored) d_.opens.note_failed_writeback(file->ino);
+  });
+  while (!writeback.wait_for(kDevicePatience))
+    if (!d_.lease.healthy()) return false;
+  return *stored && d_.io.withdrawals() == withdrawals;
 }
 
 std::vector<InodeRef> QueryResponder::cached_files(Family f, const FileModes& files) const {

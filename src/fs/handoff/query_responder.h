@@ -23,6 +23,7 @@ class QueryResponder {
   struct Deps {
     const KernelCoherence& kernel;
     FileIo& io;
+    Lifecycle& lifecycle;
     const LeaseMonitor& lease;
     MetadataCache& cache;
     OpenFileTable& opens;
@@ -40,6 +41,7 @@ class QueryResponder {
   };
 
   std::vector<InodeRef> cached_files(Family f, const FileModes& files) const;
+  bool store(const InodeRef& file);
   bool take_answer(const InodeState& file);
   meta::Inode describe(const InodeState& file) const;
 

@@ -16,7 +16,8 @@ constexpr Nanos kLongOpen = 500ms;
 constexpr std::uint32_t kLateCreates = 8;
 
 // Covers sorted indices with few ranges, by closing the smallest gaps first.
-FileModes ranges_over(const std::vector<std::uint32_t>& indices) {
+FileModes ranges_over(const std::vector<std::uint32_t>& indices,
+                      std::size_t most = kMaxBusyRanges) {
   for (std::uint64_t gap = 1;; gap *= 2) {
     std::vector<meta::FileRange> ranges;
     for (std::uint32_t i : indices) {
@@ -25,7 +26,7 @@ FileModes ranges_over(const std::vector<std::uint32_t>& indices) {
       else
         ranges.push_back({i, i, LockMode::kExclusive});
     }
-    if (ranges.size() <= kMaxBusyRanges) return FileModes::of(ranges);
+    if (ranges.size() <= most) return FileModes::of(ranges);
   }
 }
 
@@ -87,6 +88,13 @@ cluster::Pace ReleasePolicy::file_pace(Family f, const FileModes& files) const {
     pace = cluster::Pace::kSteady;
   }
   return pace;
+}
+
+FileModes ReleasePolicy::files_in_io(const FamilyState& fam) const {
+  std::vector<std::uint32_t> indices;
+  for (const auto& [index, file] : fam.files.all())
+    if (file->pins.any() || d_.io.is_dirty(*file)) indices.push_back(index);
+  return ranges_over(indices, kMaxKeptRanges);
 }
 
 void ReleasePolicy::release_with_directory(const FamilyState& fam, FileModes& keep) const {

@@ -26,6 +26,8 @@ class ReleasePolicy {
                         const LockModes& asked, bool spread) const;
   cluster::Pace pace(Family f) const;
   cluster::Pace file_pace(Family f, const FileModes& files) const;
+  // Covers the files that are dirty or pinned, whose release may have to wait for the device.
+  FileModes files_in_io(const FamilyState& fam) const;
 
  private:
   void release_with_directory(const FamilyState& fam, FileModes& keep) const;

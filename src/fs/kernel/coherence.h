@@ -31,15 +31,18 @@ struct LeavingFiles {
   std::vector<InodeRef> released, downgraded;
 };
 
-// The part of a lock release that stores file data. Both members block.
+// The part of a lock release that stores file data. The first two members block.
 class DirtyFiles {
  public:
   virtual ~DirtyFiles() = default;
   // After each invalidation pass, which may have made the kernel send mapped pages.
-  virtual void write_back(const LeavingFiles& files) = 0;
+  virtual void write_back(const FamilyState& fam, const LockRelease& release,
+                          LeavingFiles files) = 0;
   // After the close. Returns the files whose data could not be stored, in ascending order.
   virtual std::vector<Ino> finish(FamilyState& fam, const LockRelease& release,
-                                  const LeavingFiles& files) = 0;
+                                  LeavingFiles files) = 0;
+  // The release has waited for kDevicePatience. Like the others, this may make it keep more files.
+  virtual void note_stall(const FamilyState& fam) = 0;
 };
 
 class KernelCoherence {
@@ -308,7 +311,8 @@ class KernelCoherence::Write {
   Result<std::size_t> refuse(const InodeRef& file, Reason cause);
   // Replaces complete() for a write that another node has forwarded. The kernel writes no mapped
   // page back during a truncate, so `on_stall` must let truncates of the file proceed.
-  void complete_for_sender(const InodeRef& file, std::uint64_t stored_at, bool resized,
+  // Returns whether the kernel may have learned the new size.
+  bool complete_for_sender(const InodeRef& file, std::uint64_t stored_at, bool resized,
                            const std::function<void()>& on_stall);
 
   // If this node forwards the write, these replace all that follows begin(). The first may block.

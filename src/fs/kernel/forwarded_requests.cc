@@ -80,15 +80,17 @@ KernelCoherence::Write::Write(KernelCoherence& kernel, Ino ino, const WriteReque
 
 // The kernel orders a local buffered write with local direct ones, but not with this one. Its pages
 // may have arrived after prepare().
-void KernelCoherence::Write::complete_for_sender(const InodeRef& file, std::uint64_t stored_at,
+bool KernelCoherence::Write::complete_for_sender(const InodeRef& file, std::uint64_t stored_at,
                                                  bool resized,
                                                  const std::function<void()>& on_stall) {
   if (resized) k_.sizes.note_unknown(ino_);
-  if (!k_.copies.may_have_pages(*file) && !k_.d.opens.has_cached_writers(ino_)) return;
+  if (!k_.copies.may_have_pages(*file) && !k_.d.opens.has_cached_writers(ino_)) return false;
   k_.pages.invalidate_touched(ino_, stored_at, w_.data.size(), on_stall);
   // Any page may lead its reader beyond the old end. Without pages, the next READ teaches the size.
-  if (resized && !(k_.d.opens.is_open(ino_) && k_.sizes.refresh(file)))
+  const bool refreshes = resized && k_.d.opens.is_open(ino_);
+  if (resized && !(refreshes && k_.sizes.refresh(file)))
     k_.pages.invalidate_touched(ino_, 0, file->size(), on_stall);
+  return refreshes;
 }
 
 }  // namespace etcfs::fs

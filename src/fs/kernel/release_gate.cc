@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <utility>
 
+#include "fs/file/file_io.h"
 #include "rt/wait_account.h"
 
 namespace etcfs::fs {
@@ -27,7 +28,7 @@ void ReleaseGate::revoke(FamilyState& fam, const LockRelease& release, DirtyFile
     d_.kernel.invalidate(directory, 0, 0);
   }
   if (files_lost) CachedReplies::wait_for_creates(fam);
-  if (files_lost) drain_reads(fam, release);
+  if (files_lost) drain_reads(fam, release, dirty);
   do {
     // A rename may have moved cached entries into this directory.
     while (has_names()) d_.cached.expire_names(fam);
@@ -47,7 +48,7 @@ void ReleaseGate::revoke(FamilyState& fam, const LockRelease& release, DirtyFile
 // Lets the READs that started before this release finish. If they restarted instead, a READ that
 // takes longer than another node needs to request the lock would never complete. A reader that
 // keeps the device busy gets a turn, because the invalidation discards its readahead.
-void ReleaseGate::drain_reads(FamilyState& fam, const LockRelease& release) {
+void ReleaseGate::drain_reads(FamilyState& fam, const LockRelease& release, DirtyFiles& dirty) {
   const auto in_flight = [&](const auto& file) {
     const auto& [ino, reads] = file;
     if (ino.family() != fam.family) return false;
@@ -63,7 +64,7 @@ void ReleaseGate::drain_reads(FamilyState& fam, const LockRelease& release) {
   ReadMarks& marks = fam.kernel.reads;
   marks.admit_until_ = rt::now() + kReadersTurn;
   for (;;) {
-    d_.pending.wait(drained);
+    while (!d_.pending.wait_until(rt::now() + kDevicePatience, drained)) dirty.note_stall(fam);
     if (marks.replied_ + kReaderWakeUp <= rt::now()) break;
     rt::sleep_until(marks.replied_ + kReaderWakeUp);
     if (drained()) break;
@@ -84,7 +85,7 @@ void ReleaseGate::invalidate_files(FamilyState& fam, const LockRelease& release,
     }
     std::sort(inodes.begin(), inodes.end());
     if (!inodes.empty()) d_.pages.invalidate(inodes);
-    dirty.write_back(files);
+    dirty.write_back(fam, release, files);
     d_.copies.wait_until_idle();
     if (with_copies(leaving(fam, release)).empty()) return;
   }

@@ -57,7 +57,7 @@ class ReleaseGate {
   void wait_for_end(Ino file);
 
  private:
-  void drain_reads(FamilyState& fam, const LockRelease& release);
+  void drain_reads(FamilyState& fam, const LockRelease& release, DirtyFiles& dirty);
   void invalidate_files(FamilyState& fam, const LockRelease& release, DirtyFiles& dirty);
   void finish_files(FamilyState& fam, const LockRelease& release, DirtyFiles& dirty);
   LeavingFiles leaving(const FamilyState& fam, const LockRelease& release) const;

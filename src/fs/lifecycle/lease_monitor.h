@@ -33,6 +33,7 @@ class LeaseMonitor {
   // this again before it replies.
   bool valid() const { return !suspended_ && rt::now() < d_.membership.deadline(); }
   bool serving() const { return valid() && !d_.stream.fenced(); }
+  bool healthy() const { return d_.membership.healthy(); }
   bool suspended() const { return suspended_; }
   // Blocks until valid(). kFenced, kShutdown, kInterrupted, or kTimeout on a soft mount.
   Result<void> wait() const;

@@ -100,6 +100,7 @@ struct WriteSet {
   bool whole = false;                    // it has taken all that was dirty
   bool truncates = false;                // a cut was pending when it was taken
   bool write_again = false;              // it failed, but the device works again
+  bool withdrawn = false;                // see WriteBuffer::withdraw()
   Time changed_since = Time::max();      // see BufferedData
   Authors authors;
   SegmentMap segments;

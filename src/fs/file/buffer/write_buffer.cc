@@ -315,6 +315,35 @@ void WriteBuffer::discard(InodeState& inode) {
   unlist(inode);
 }
 
+bool WriteBuffer::may_withdraw(const InodeState& inode) {
+  const FileData& data = *inode.data;
+  const auto is_redirected = [](const auto& item) {
+    return !item.second.relocated && std::ranges::all_of(item.second.pieces, &Piece::is_new);
+  };
+  const auto all_redirected = [&](const SegmentMap& segments) {
+    return std::ranges::all_of(segments, is_redirected);
+  };
+  return data.receipts.may_withdraw() && !inode.gone() && !data.extents.committing() &&
+         !data.truncate.pending() && all_redirected(data.buffered.dirty_) &&
+         std::ranges::all_of(data.buffered.sets_, all_redirected, &WriteSet::segments);
+}
+
+void WriteBuffer::withdraw(InodeState& inode, meta::Step& step) {
+  BufferedData& data = inode.data->buffered;
+  for (WriteSet& set : data.sets_) {
+    drop_blocks(inode, set.segments, 0);
+    for (auto& [first, segment] : set.segments) segment.kept.drop();
+    set.withdrawn = true;
+    write_sets_.erase(&set);
+  }
+  withdrawn_.splice(withdrawn_.end(), data.sets_);
+  data.changed_since_ = Time::max();
+  inode.data->receipts.withdraw(step);
+  discard(inode);
+  FileRecord(inode).discard_staged();
+  journal(inode);
+}
+
 // --- Writeback
 
 WriteSet& WriteBuffer::begin_write_set(const InodeRef& inode, std::uint64_t end,
@@ -397,6 +426,19 @@ void WriteBuffer::hold_back_later_sets(InodeState& inode, std::uint64_t end_bloc
     later->most_size = std::min(later->most_size, max_size);
   }
   inode.data->truncate.defer();
+}
+
+void WriteBuffer::fail_all_sets(InodeState& inode) {
+  std::list<WriteSet>& sets = inode.data->buffered.sets_;
+  for (WriteSet& set : sets) {
+    set.fail_all();
+    set.write_again = sets.front().write_again;  // only the oldest decides whether this is an error
+  }
+}
+
+void WriteBuffer::end_withdrawn(const WriteSet& set) {
+  if (journal_) journal_->commit();  // no record may refer to the buffers any more
+  withdrawn_.remove_if([ended = &set](const WriteSet& other) { return &other == ended; });
 }
 
 void WriteBuffer::abort_write_set(const InodeRef& inode, const WriteSet& oldest) {

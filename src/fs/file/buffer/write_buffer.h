@@ -86,6 +86,11 @@ class WriteBuffer {
   void punch(InodeState& inode, std::uint64_t first, std::uint64_t end);
   void discard(InodeState& inode);
   void unlist(InodeState& inode);  // removes the file from dirty_files()
+  // Whether withdraw() would drop only forwarded writes, and no device write can change the file.
+  static bool may_withdraw(const InodeState& inode);
+  // Makes the file clean without waiting for the device. Its write sets leave the file, but keep
+  // their buffers and blocks until end_withdrawn(). `step` gets the deletion of the receipts.
+  void withdraw(InodeState& inode, meta::Step& step);
 
   // --- Writeback
   // Moves the dirty segments that begin before block `end` into a new write set. `place` assigns
@@ -100,8 +105,10 @@ class WriteBuffer {
   // no size above `max_size`, and no truncate.
   static void hold_back_later_sets(InodeState& inode, std::uint64_t end_block,
                                    std::uint64_t max_size);
+  static void fail_all_sets(InodeState& inode);
   void end_write_set(const InodeRef& inode, const WriteSet& oldest);
   void abort_write_set(const InodeRef& inode, const WriteSet& oldest);  // it has committed nothing
+  void end_withdrawn(const WriteSet& set);
 
  private:
   void list(const InodeRef& inode);
@@ -122,6 +129,7 @@ class WriteBuffer {
   MemoryFile* const journal_;
   std::list<InodeRef> dirty_files_;
   std::set<const WriteSet*> write_sets_;
+  std::list<WriteSet> withdrawn_;
   std::uint64_t blocks_ = 0;
   std::uint64_t commit_bytes_ = 0, commit_limit_bytes_ = UINT64_MAX;
   std::uint64_t last_order_ = 0;  // of a segment in the journal

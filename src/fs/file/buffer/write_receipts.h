@@ -18,6 +18,10 @@ struct WriteReceipt {
   std::string key, partial, complete;
   std::uint64_t end = 0;   // of the write, in bytes
   bool completed = false;  // a step with `complete` has been appended
+  // No step has any part of the write, and neither a local program nor the kernel has seen it.
+  bool withdrawable() const { return hidden && !staged; }
+  bool hidden = false, staged = false;
+  bool withdrawn = false;  // the write has had no effect, and a step deletes `key`
 };
 
 class WriteReceipts {
@@ -44,6 +48,7 @@ class WriteReceipts {
       if (round < p.first_round) continue;
       WriteReceipt& receipt = *p.receipt;
       receipt.completed = p.whole_round <= round && receipt.end <= whole_to;
+      receipt.staged = true;
       step.put(receipt.key, receipt.completed ? receipt.complete : receipt.partial);
     }
   }
@@ -51,6 +56,25 @@ class WriteReceipts {
   void defer(std::uint64_t round) {
     for (Pending& p : pending_) p.whole_round = round;
     if (own_round_) own_round_ = round;
+  }
+  // No write set before `round` will publish any more data.
+  void postpone(std::uint64_t round) {
+    for (Pending& p : pending_) p.first_round = round;
+  }
+  // Whether all unpublished changes are forwarded writes that their senders could execute instead.
+  bool may_withdraw() const {
+    return count() > 0 && !has_own_changes() && std::ranges::all_of(pending_, [](const Pending& p) {
+             return p.receipt->completed || p.receipt->withdrawable();
+           });
+  }
+  // The keys go, because a restarted process would complete the receipts of a file that is dirty.
+  void withdraw(meta::Step& step) {
+    drop_completed();
+    for (const Pending& p : pending_) {
+      p.receipt->withdrawn = true;
+      step.erase(p.receipt->key);
+    }
+    pending_.clear();
   }
   void discard() {
     pending_.clear();

@@ -1,6 +1,7 @@
 #include "fs/file/device/block_io.h"
 
 #include <algorithm>
+#include <cstring>
 #include <memory>
 
 #include "base/assert.h"
@@ -53,7 +54,48 @@ void BlockIo::load_sums(std::vector<meta::SumBlock> blocks) {
       [this, blocks = std::move(blocks)](std::size_t i) { (void)reader().load_sums(blocks[i]); });
 }
 
+void BlockIo::limit_reads(Time deadline, const std::function<void()>& body) {
+  const struct Limit {  // also ends when this fiber is unwound
+    BlockIo& io;
+    const rt::Fiber* fiber;
+    ~Limit() { io.deadlines_.erase(fiber); }
+  } limit{*this, rt::Runtime::current().self()};
+  deadlines_[limit.fiber] = deadline;
+  body();
+}
+
+// A request cannot be cancelled, so it gets a fiber and a buffer that can outlive the caller.
+Result<void> BlockIo::read_until(Time deadline, const std::vector<Read>& reads) {
+  struct Requests {
+    std::vector<block::Buffer> buffers;
+    std::size_t running = 0;
+    Result<void> result;
+    rt::Condition ended;
+  };
+  const auto requests = std::make_shared<Requests>();
+  for (Read read : reads) {
+    const std::size_t bytes = read.into.size();
+    read.into = {requests->buffers.emplace_back(block::Buffer::scratch(bytes)).data(), bytes};
+    requests->running++;
+    fibers_.get().spawn([this, requests, read] {
+      const Result<void> done =
+          reader().read_adjacent({read.extents.data(), read.extents.size()}, read.into);
+      if (!done) requests->result = done;
+      if (--requests->running == 0) requests->ended.notify_all();
+    });
+  }
+  const rt::WaitScope wait_scope(rt::WaitCause::kDevice);
+  if (!requests->ended.wait_until(deadline, [&] { return requests->running == 0; }))
+    return Reason::kTimeout;
+  ETCFS_CHECK(requests->result);
+  for (std::size_t i = 0; i < reads.size(); ++i)
+    std::memcpy(reads[i].into.data(), requests->buffers[i].data(), reads[i].into.size());
+  return {};
+}
+
 Result<void> BlockIo::read(Ino file, std::vector<Read> reads) {
+  if (const auto limit = deadlines_.find(rt::Runtime::current().self()); limit != deadlines_.end())
+    return read_until(limit->second, reads);
   if (reads.size() == 1) return read_request(file, reads[0]);
   const auto result = std::make_shared<Result<void>>();
   const std::size_t count = reads.size();

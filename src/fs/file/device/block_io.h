@@ -5,6 +5,7 @@
 #include <boost/container/small_vector.hpp>
 #include <cstdint>
 #include <functional>
+#include <map>
 #include <span>
 #include <vector>
 
@@ -42,6 +43,8 @@ class BlockIo {
   const block::ExtentReader& reader() const { return device_.reader(); }
 
   // These functions block.
+  // Runs `body`, whose calls of read() fail with kTimeout at the deadline and report no damage.
+  void limit_reads(Time deadline, const std::function<void()>& body);
   Result<void> read(Ino file, std::vector<Read> reads);  // reports damaged data to the host
   void load_sums(std::vector<meta::SumBlock> blocks);    // as many of them as possible
   // Calls on_data(index, group) for each request as soon as it is read. Skips those that fail.
@@ -54,6 +57,7 @@ class BlockIo {
 
  private:
   Result<void> read_request(Ino file, const Read& read);
+  Result<void> read_until(Time deadline, const std::vector<Read>& reads);
   bool write_request(std::span<const Write> adjacent, bool durable);
 
   block::Space& space_;
@@ -63,6 +67,7 @@ class BlockIo {
   LazyGroup& fibers_;
   unsigned consecutive_failures_ = 0, lost_flushes_ = 0;
   std::uint64_t counted_failures_ = 0;
+  std::map<const rt::Fiber*, Time> deadlines_;
 };
 
 }  // namespace etcfs::fs

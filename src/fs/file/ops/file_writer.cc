@@ -115,6 +115,7 @@ Result<std::uint64_t> FileWriter::write(const InodeRef& inode, std::uint64_t off
                                         block::Buffer* buffer, bool mapped,
                                         const std::function<bool(std::uint64_t)>& admit) {
   if (bytes.empty()) return append ? inode->size() : offset;
+  if (admit && !d_.buffer.has_room(bytes.size())) return Reason::kBusy;  // the sender may have room
   ETCFS_CHECK(d_.scheduler.throttle(inode, bytes.size()));
   const DataUse data(inode);
   const std::lock_guard lock(data->lock);

@@ -123,9 +123,11 @@ void Checksummer::prepare(const InodeState& inode, WriteSet& set,
 
 bool Checksummer::add_sum_blocks(const InodeState& inode, WriteSet& set,
                                  std::vector<BlockIo::Write>& writes) {
+  if (set.withdrawn) return true;  // the extents may have gone with the lock
   const std::set<std::uint64_t> windows = choose_windows(inode, set);
   if (windows.empty()) return true;
   load_old_sums(inode, set, windows);
+  if (set.withdrawn) return true;
   for (const std::uint64_t window : windows) {
     const Segment& last = std::prev(set.segments.lower_bound(window + kSumSlots))->second;
     const std::uint64_t place = space_.allocate_sum_block(

@@ -48,6 +48,11 @@ Result<void> WriteSetCommitter::commit(const InodeRef& inode, WriteSet& set, Nan
   // Until finish(), the quota counts the committed blocks twice, and a truncate is incomplete.
   const block::Space::PendingFree pending(d_.space);
   // Nothing blocks from here to the first transaction.
+  if (data.receipts.count() > 0 && first_failed(set, 0)) {
+    // A sender can execute its write only if no part of it is published.
+    WriteBuffer::fail_all_sets(*inode);
+    data.receipts.postpone(data.truncate.next_round());
+  }
   const CommitBounds bounds = CommitBounds::of(*inode, set);
   const auto [changes, withheld] = split(*inode, set, bounds.end_block);
   if (withheld)
@@ -86,6 +91,15 @@ void WriteSetCommitter::abort(const InodeRef& inode, WriteSet& set) {
   split(*inode, set, 0);
   d_.cache.keep_edges(inode, set);
   d_.buffer.abort_write_set(inode, set);
+}
+
+void WriteSetCommitter::drop_withdrawn(const WriteSet& set) {
+  std::vector<block::DeviceRange> unused;
+  for (const auto& [first, segment] : set.segments)
+    for (const Piece& piece : segment.pieces) unused.push_back({piece.device_block, piece.blocks});
+  for (const auto& [window, sums] : set.sum_blocks) unused.push_back({sums.place.device_block, 1});
+  if (!unused.empty()) d_.ledger.abandon(unused);
+  d_.buffer.end_withdrawn(set);
 }
 
 // Divides each piece into three parts: [offset, good) is returned for the commit, [good, live)

@@ -44,6 +44,7 @@ class WriteSetCommitter {
   // Returns kIo after a device error, and kRetry if data or a truncate had to wait. May block.
   Result<void> commit(const InodeRef& inode, WriteSet& set, Nanos min_times_age);
   void abort(const InodeRef& inode, WriteSet& set);  // commits nothing
+  void drop_withdrawn(const WriteSet& set);          // after its device requests have ended
 
  private:
   struct Split {

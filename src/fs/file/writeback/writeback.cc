@@ -198,6 +198,7 @@ void Writeback::commit(Job& job, bool data_only) {
   WriteSet& set = *std::exchange(job.set, nullptr);
   job.result = d_.committer.wait_for_room();
   if (job.result) job.result = d_.stream.wait_room();
+  if (set.withdrawn) return d_.committer.drop_withdrawn(set);
   if (!job.result) return d_.committer.abort(job.inode, set);
   job.result = d_.committer.commit(job.inode, set, data_only ? d_.data_only_times_age : Nanos(0));
 }
