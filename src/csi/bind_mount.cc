@@ -28,7 +28,7 @@ constexpr unsigned kAllFlags =
 static_assert(MOUNT_ATTR_RDONLY == MS_RDONLY && MOUNT_ATTR_NOSUID == MS_NOSUID &&
               MOUNT_ATTR_NODEV == MS_NODEV && MOUNT_ATTR_NOEXEC == MS_NOEXEC);
 
-// EtcFS never updates access times.
+// Access times depend on the daemon's options alone.
 constexpr std::string_view kWithoutEffect[] = {"defaults", "bind",       "_netdev",
                                                "noatime",  "nodiratime", "relatime"};
 
@@ -85,6 +85,7 @@ bool MountFlags::add(std::string_view option) {
     set_ = option == flag.on ? set_ | flag.bit : set_ & ~flag.bit;
     return true;
   }
+  if (option == "relatime" || option == "noatime") relatime_ = option == "relatime";
   return std::ranges::count(kWithoutEffect, option) > 0;
 }
 

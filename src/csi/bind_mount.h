@@ -21,9 +21,12 @@ class MountFlags {
   // The MOUNT_ATTR_ bits of a bind mount of `source`.
   unsigned applied_to(const input::Mount& source) const;
   unsigned bits() const { return set_; }
+  // As requested. Only the daemon's own option takes effect.
+  std::optional<bool> relatime() const { return relatime_; }
 
  private:
   unsigned set_ = 0, cleared_ = 0;
+  std::optional<bool> relatime_;
 };
 
 struct MountPoint {

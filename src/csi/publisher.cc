@@ -94,6 +94,11 @@ Status Publisher::bind(const OpenVolume& volume, const Publication& wanted) cons
           in_quotes(wanted.id) + " is already published, and its access mode allows one target"};
     CSI_CHECK(bind_on_directory(volume, flags, wanted.target));
   }
+  if (const auto relatime = wanted.flags.relatime();
+      relatime && relatime != MountFlags::of(volume.filesystem).relatime())
+    ETCFS_LOG_WARN("this mount option has no effect on a single volume; give it to the daemon",
+                   log::field("option", *relatime ? "relatime" : "noatime"),
+                   log::field("volume", wanted.id));
   ETCFS_LOG_INFO("volume published", log::field("volume", wanted.id),
                  log::field("target", wanted.target));
   return {};

@@ -148,7 +148,7 @@ Parsed parse_helper(int argc, const char* const* argv) {
   constexpr const char* kName = "mount.etcfs";
   input::Settings settings;
   std::vector<std::string> places;
-  bool fake = false;
+  bool fake = false, other_namespace = false;
   for (int i = 1; i < argc; i++) {
     const std::string_view arg = argv[i];
     if (!arg.starts_with('-') || arg.size() < 2) {
@@ -158,6 +158,7 @@ Parsed parse_helper(int argc, const char* const* argv) {
     for (std::size_t k = 1; k < arg.size(); k++) {
       const char letter = arg[k];
       if (letter == 'f') fake = true;
+      if (letter == 'N') other_namespace = true;
       if (std::string_view("sfnv").find(letter) != std::string_view::npos) continue;
       if (std::string_view("oNt").find(letter) == std::string_view::npos)
         return refuse(kName, std::string("unknown option -") + letter, kHelperUsage);
@@ -177,8 +178,10 @@ Parsed parse_helper(int argc, const char* const* argv) {
   if (!resolved.valid)
     return refuse(kName, resolved.valid.message(),
                   resolved.bad_address ? int{kMountFailed} : kHelperUsage);
-  if (fake) return {std::nullopt, {}, 0};
-  return {resolved.config};
+  Parsed parsed{.warnings = resolved.warnings};
+  if (other_namespace) parsed.warnings.emplace_back("option -N has no effect; use nsenter");
+  if (!fake) parsed.config = resolved.config;
+  return parsed;
 }
 
 }  // namespace

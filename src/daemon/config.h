@@ -32,7 +32,8 @@ struct MountOptions {
   bool remount = false;
   std::vector<std::string> selinux;  // context=LABEL and its kin
 
-  // For mount(2). Always noatime, because reads never update atime.
+  bool relatime() const;  // reads update the access times of files
+  // For mount(2). Those for access times say what the daemon does.
   unsigned long kernel_flags() const;
   // For mount(2). Empty on a host without SELinux, where mount(8) drops the labels too.
   std::string kernel_data() const;

@@ -21,7 +21,7 @@ constexpr std::array kFlags{
     Flag{"ro", MS_RDONLY, 0},
     Flag{"rw", 0, MS_RDONLY},
     Flag{"noatime", MS_NOATIME, MS_RELATIME | MS_STRICTATIME},
-    Flag{"atime", 0, MS_NOATIME},
+    Flag{"atime", MS_RELATIME, MS_NOATIME},
     Flag{"relatime", MS_RELATIME, MS_NOATIME | MS_STRICTATIME},
     Flag{"norelatime", 0, MS_RELATIME},
     Flag{"strictatime", MS_STRICTATIME, MS_NOATIME | MS_RELATIME},
@@ -41,7 +41,7 @@ constexpr std::array kFlags{
     Flag{"nolazytime", 0, MS_LAZYTIME},
 };
 
-// For mount(8), systemd and people, or what is so anyway.
+// For mount(8), systemd and people, or what is so anyway. ineffective_options() warns of the rest.
 constexpr std::string_view kIgnored[]{"defaults",    "_netdev",
                                       "auto",        "noauto",
                                       "nofail",      "user",
@@ -153,8 +153,11 @@ Result<void> apply_mount_options(std::string_view list, Config& config,
   return {};
 }
 
+bool MountOptions::relatime() const { return (flags & (MS_RELATIME | MS_STRICTATIME)) != 0; }
+
 unsigned long MountOptions::kernel_flags() const {
-  return (flags & ~static_cast<unsigned long>(MS_RELATIME | MS_STRICTATIME)) | MS_NOATIME;
+  return (flags & ~static_cast<unsigned long>(MS_RELATIME | MS_STRICTATIME)) |
+         (relatime() ? MS_RELATIME | MS_NODIRATIME : MS_NOATIME);
 }
 
 std::string MountOptions::kernel_data() const {

@@ -10,6 +10,7 @@
 #include <utility>
 
 #include "fs/advisory/advisory.h"
+#include "fs/attributes/access_times.h"
 #include "fs/attributes/attribute_ops.h"
 #include "fs/attributes/xattr_ops.h"
 #include "fs/bodies/attribute_body.h"
@@ -221,6 +222,8 @@ struct Components : private FileHost {
   AttributeOps attribute_ops{{coherence, attribute_body, data_body, lease, opens, reply_cache,
                               runner, mount_point, opener, forwarding}};
   XattrOps xattr_ops{{coherence, attribute_body, reply_cache, runner, mount_point, forwarding}};
+  AccessTimes access_times{
+      {coherence, d.locks, lifecycle, cache, limits, opens, runner, writer, routes, options}};
 
   // data/
   Mover mover{{d.keys, d.guard, d.stream, d.membership, d.space, io, lifecycle, lease, reader,

@@ -53,13 +53,16 @@ class LiveTree final : public Tree {
 
   Result<OpenReply> open(const Caller& caller, Ino ino, int open_flags) override {
     ETCFS_CHECK(c_.access.may_use(ino));
-    return c_.handle_ops.open(caller, ino, open_flags);
+    Result<OpenReply> reply = c_.handle_ops.open(caller, ino, open_flags);
+    if (reply) c_.access_times.note_open(ino, open_flags);
+    return reply;
   }
   Result<ReadReply> read(Ino ino, Handle handle, std::uint64_t offset, std::size_t size,
                          bool direct) override {
     ETCFS_CHECK(c_.access.may_use(ino));
     Result<ReadReply> data = c_.read_op.read(ino, handle, offset, size, direct);
     ETCFS_CHECK(c_.access.may_use(ino));  // or the kernel would cache it after the invalidation
+    if (data) c_.access_times.note_read(handle);
     return data;
   }
   Result<std::uint64_t> lseek(Ino ino, std::uint64_t offset, SeekWhat what) override {

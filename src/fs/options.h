@@ -39,6 +39,7 @@ struct FsOptions {
   bool sync = false;              // -o sync: every operation waits for its commit
   bool stop_lock_holders = true;  // false: a lost advisory lock is only reported, once
   bool direct_rdwr = false;       // every O_RDWR descriptor bypasses the page cache
+  bool relatime = false;          // reads update access times
   std::uint64_t dirty_bytes = 256 * kMiB;  // beyond: write() waits for write-back
   Nanos dirty_age = std::chrono::seconds(1);
   std::int64_t load_page = 5000;        // keys of one range read of a listing

@@ -43,14 +43,18 @@ class MountHelper(testbed.Case):
                               f'mount -o remount,rw "$M"; echo hello >"$M/{kind}"; '
                               'findmnt -no VFS-OPTIONS "$M"; umount "$M" 2>/dev/null',
                               point, self.fstab(kind, kind, options))
-            self.assertEqual((0, f"ro,noatime\netcfs: {self.bed.endpoints}:/{self.bed.fs} is already mounted on "
-                                 f"{point}\n32\nrw,noatime"), said)
+            warnings = ("etcfs: warning: option 'strictatime' is not supported, and is read as 'relatime'\n"
+                        "etcfs: warning: option 'lazytime' has no effect: times are stored like other changes\n")
+            self.assertEqual((0, f"{warnings}ro,nodiratime,relatime\n"
+                                 f"{warnings}etcfs: {self.bed.endpoints}:/{self.bed.fs} is already mounted on "
+                                 f"{point}\n32\n{warnings}rw,nodiratime,relatime"), said)
             self.assertEqual("hello\n", (self.a / kind).read_text())
 
     def test_remount_with_and_without_fstab(self):
         for fstab in ("", self.fstab("a")):
             script = 'mount -o remount,ro,nosuid,relatime "$M"; findmnt -no VFS-OPTIONS "$M"'
-            self.assertEqual((0, "ro,nosuid,noatime"), self.shell(script, self.a, fstab))
+            warning = "etcfs: warning: option 'relatime' has no effect in a remount; unmount and mount again"
+            self.assertEqual((0, f"{warning}\nro,nosuid,noatime"), self.shell(script, self.a, fstab))
             with self.assertRaises(OSError) as refused:
                 (self.a / "f").write_text("x")
             self.assertEqual(errno.EROFS, refused.exception.errno)

@@ -37,6 +37,7 @@ NodeConfig node_settings(const Config& config) {
   node.fs.sync = config.mount.sync;
   node.fs.stop_lock_holders = config.lost_locks != fuse::LostLocks::kReport;
   node.fs.direct_rdwr = config.direct_rdwr;
+  node.fs.relatime = config.mount.relatime();
   node.fs.dirty_bytes = config.caches().dirty_bytes;
   if (config.scrub)
     node.scrub = cluster::scrub::Options{.interval = config.scrub_interval,

@@ -129,6 +129,7 @@ Result<int> FuseFrontend::mount_anew(const std::string& signature) {
 void FuseFrontend::record_settings() {
   input::MountSettings settings = fixed_settings(d_.config);
   settings["localflocks"] = local_locks_ ? "true" : "false";
+  if (d_.config.mount.relatime()) settings["access-times"] = "true";
   if (barrier_ && is_fuseblk()) settings["sync-barrier"] = "true";
   if (d_.mount.device_is_read_only()) settings["read-only-device"] = "true";
   settings["cluster-id"] = std::to_string(d_.handover.cluster_id());
@@ -204,6 +205,8 @@ Result<void> FuseFrontend::serve() {
     rt::Worker()
         .submit([device = device_] { set_read_ahead(device, kReadAheadKib); })
         .wait_for(kUnsealedWait);
+  if (d_.config.direct_rdwr && !features.maps_direct)
+    ETCFS_LOG_WARN("option 'direct-rdwr' has no effect before Linux 6.6");
   return {};
 }
 

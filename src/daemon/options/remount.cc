@@ -30,16 +30,31 @@ bool same_value(const std::string& a, const std::string& b) {
   return !real.empty() && real == std::filesystem::canonical(b, ignored);
 }
 
-Result<void> refuse_changes(const Config& config, const input::MountSettings& current) {
+Result<void> refuse_changes(const Config& config, const input::MountSettings& current,
+                            std::vector<std::string>& warnings) {
   for (const auto& [name, wanted] : fixed_settings(config)) {
     const auto found = current.find(name);
-    if (!config.given.contains(name) || found == current.end() || same_value(wanted, found->second))
-      continue;
+    if (!config.given.contains(name)) continue;
+    if (found == current.end())
+      warnings.push_back("option " + in_quotes(name) + " has no effect on the running daemon");
+    if (found == current.end() || same_value(wanted, found->second)) continue;
     return invalid(
         fmt::format("a remount cannot change option '{}' from {} to {}; unmount and mount again",
                     name, in_quotes(found->second), in_quotes(wanted)));
   }
   return {};
+}
+
+// FUSE does not tell the daemon of a remount, and the mount table must show what the daemon does.
+// Earlier releases accepted these options, so a change is no error.
+MountOptions with_access_times(MountOptions options, bool on, std::vector<std::string>& warnings) {
+  constexpr unsigned long kModes = MS_NOATIME | MS_RELATIME | MS_STRICTATIME;
+  if ((options.flags & kModes) != 0 && options.relatime() != on)
+    warnings.push_back(
+        fmt::format("option '{}' has no effect in a remount; unmount and mount again",
+                    on ? "noatime" : "relatime"));
+  options.flags = (options.flags & ~kModes) | (on ? MS_RELATIME : MS_NOATIME);
+  return options;
 }
 
 // The daemon replies to this request when the device and etcd have every acknowledged write.
@@ -69,15 +84,18 @@ Result<void> remount(const Config& config, std::vector<std::string>& warnings) {
   const std::string& point = config.mountpoint;
   const auto mount = input::mount_of_device(mounted_device(point));
   if (!mount) return invalid("no EtcFS filesystem is mounted there");
-  if (const auto current = input::read_mount_settings(point); !current) {
+  const auto current = input::read_mount_settings(point);
+  if (!current) {
     warnings.push_back(current.message() + "; only the kernel's mount flags are applied");
   } else {
-    ETCFS_CHECK(refuse_changes(config, *current));
+    ETCFS_CHECK(refuse_changes(config, *current, warnings));
     if (current->contains("read-only-device") && (config.mount.flags & MS_RDONLY) == 0)
       return invalid(
           "the device was read-only at the mount; make it writable, and reload the node");
   }
-  auto flags = config.mount.kernel_flags() | MS_REMOUNT;
+  const bool relatime = current && current->contains("access-times");
+  const auto flags =
+      with_access_times(config.mount, relatime, warnings).kernel_flags() | MS_REMOUNT;
   // mount(8) passes `async` on by leaving out `sync`.
   if (mount->sync && (flags & MS_SYNCHRONOUS) == 0)
     return invalid("a remount cannot change option 'sync'; repeat it, or unmount and mount again");

@@ -4,6 +4,7 @@
 
 #include "base/text.h"
 #include "daemon/host.h"
+#include "daemon/options/ineffective.h"
 #include "daemon/options/long_options.h"
 #include "input/values.h"
 #include "meta/schema/keys.h"
@@ -140,6 +141,9 @@ Resolution resolve_settings(input::Settings settings, const std::string& source)
     out.valid = invalid("the directory to mount on is missing");
   for (const auto& [name, setting] : settings)
     if (name != "mountpoint" && name != "foreground") config.given.insert(name);
+  if (!out.valid) return out;
+  const auto unused = ineffective_options(config, input::join_list(settings["options"].values));
+  out.warnings.insert(out.warnings.end(), unused.begin(), unused.end());
   return out;
 }
 

@@ -52,6 +52,35 @@ TEST(Options, TheLastFormOfASwitchWins) {
   EXPECT_TRUE(config.foreground);
 }
 
+Parsed with_options(const char* list) {
+  return parse({"mount.etcfs", "e/t", "/m", "-o", "device=/d", "-o", list});
+}
+
+TEST(Options, AccessTimesAreOffByDefault) {
+  for (const char* list : {"defaults", "relatime,noatime", "relatime,norelatime", "nodiratime"})
+    EXPECT_FALSE(with_options(list).config->mount.relatime()) << list;
+  for (const char* list : {"relatime", "noatime,atime", "strictatime"})
+    EXPECT_TRUE(with_options(list).config->mount.relatime()) << list;
+}
+
+TEST(Options, EachOneWithoutEffectGetsAWarning) {
+  for (const std::string list :
+       {"strictatime", "diratime", "lazytime", "iversion", "user", "blksize=512", "timeout=5",
+        "password-file=/p", "fence-timeout=5", "metrics-volumes=1", "handover-wait=1",
+        "peer-ports=9,nopeer-channel", "lost-locks=eio,localflocks", "scrub-data,noscrub",
+        "lazytime,remount"}) {
+    const Strings warnings = with_options(list.c_str()).warnings;
+    ASSERT_EQ(warnings.size(), 1U) << list;
+    EXPECT_EQ(warnings[0].find("option '" + list.substr(0, list.find_first_of("=,")) + "' "), 0U);
+  }
+  EXPECT_EQ(with_options("sync,async").warnings,
+            Strings{"option 'async' has no effect with 'sync'"});
+  for (const char* list : {"defaults,_netdev,nofail,x-systemd.automount,relatime,acl,allow_other",
+                           "soft,timeout=5", "strictatime,noatime", "async,sync", "username=u",
+                           "fence-timeout=60s", "remount,blksize=4096,seclabel,user_id=0"})
+    EXPECT_EQ(with_options(list).warnings, Strings{}) << list;
+}
+
 TEST(Options, EveryHelperTakesWhatFstabHolds) {
   const char* const options =
       R"(acl,user_xattr,lazytime,strictatime,context="u:r:t:s0:c1,c2",device=/d,ttl=5s,soft,timeout=1m,)"
@@ -59,7 +88,7 @@ TEST(Options, EveryHelperTakesWhatFstabHolds) {
   for (const char* helper : {"mount.etcfs", "mount.fuse.etcfs", "mount.fuseblk.etcfs", "etcfs"}) {
     const Config config = accepted({helper, "a:1,b:2:/t", "/m", "-o", options});
     EXPECT_EQ(config.endpoints, (Strings{"a:1", "b:2"}));
-    EXPECT_EQ(config.mount.kernel_flags(), MS_NOATIME | MS_LAZYTIME);
+    EXPECT_EQ(config.mount.kernel_flags(), MS_RELATIME | MS_NODIRATIME | MS_LAZYTIME);
     EXPECT_EQ(config.mount.selinux, Strings{R"(context="u:r:t:s0:c1,c2")"});
     EXPECT_EQ(config.ttl, 5s);
     EXPECT_EQ(config.soft(), 60s);

@@ -16,6 +16,7 @@ constexpr Nanos kHistoryTimeout = 20s;
 
 bool same_version(meta::Inode a, const meta::Inode& b) {
   a.birth_bound = b.birth_bound;
+  a.atime = b.atime;                      // a read may set it; utimes(2) also changes the ctime
   a.external_blocks = b.external_blocks;  // a defragmentation may add or, on release 0.2, drop it
   return meta::encode(a) == meta::encode(b);
 }
