@@ -52,6 +52,7 @@
 #include "fs/mount/control_requests.h"
 #include "fs/mount/mount_status.h"
 #include "fs/mount/recovery.h"
+#include "fs/mount/sharing_monitor.h"
 #include "fs/namespace/create_ops.h"
 #include "fs/namespace/link_ops.h"
 #include "fs/namespace/listing_ops.h"
@@ -232,8 +233,10 @@ struct Components : private FileHost {
       {coherence, d.stream, d.losses, io, writeback, lifecycle, lease, cache, opens, advisory}};
   ReadOp read_op{{coherence, data_body, runner, forwarding}};
   WriteOp write_op{{coherence, data_body, lease, reply_cache, runner, forwarding}};
+  SharedMemory shared_memory{{coherence, opens, advisory, syncer}};
   HandleOps handle_ops{{coherence, data_body, lifecycle, lease, opens, reply_cache, runner,
-                        advisory, opener, forwarding, closed_files, options.processes}};
+                        advisory, opener, forwarding, closed_files, shared_memory,
+                        options.processes}};
   RangeOps range_ops{{coherence, data_body, lease, opens, reply_cache, runner, syncer,
                       attribute_ops, read_op, write_op}};
 
@@ -265,6 +268,8 @@ struct Components : private FileHost {
                      reply_cache, runner, advisory}};
   MountStatus status{
       {coherence, d.space, d.etcd, io, inode_counter, lease, cache, opens.discarded()}};
+  SharingMonitor sharing{{coherence, d.keys, d.guard, d.membership, lifecycle, reader, guarded,
+                          opens, shared_memory, status}};
 
  private:
   Time lease_end() const override { return d.membership.deadline(); }

@@ -102,6 +102,7 @@ Result<void> Filesystem::start() {
   });
   if (c.options.generation != 0 && has_peer_channel(c)) c.registrations.inherit();
   c.endpoint.start();
+  c.sharing.start();
   return c.reaper.scan();
 }
 
@@ -410,6 +411,7 @@ Result<void> Filesystem::setlk(const Caller& caller, Ino ino, Handle handle,
                                const LockRequest& request, bool wait) {
   if (request.type != LockRequest::Type::kUnlock) ETCFS_CHECK(impl_->access.may_use(ino));
   ETCFS_CHECK(volumes_->lock_budget.admit(ino, request));
+  if (request.type == LockRequest::Type::kRead) impl_->sharing.watch(ino);
   return impl_->handle_ops.setlk(caller, ino, handle, request, wait);
 }
 

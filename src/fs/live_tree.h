@@ -76,13 +76,18 @@ class LiveTree final : public Tree {
 
   Result<OpenReply> opendir(Ino ino) override {
     ETCFS_CHECK(c_.access.may_use(ino));
-    return c_.listing_ops.opendir(ino);
+    Result<OpenReply> reply = c_.listing_ops.opendir(ino);
+    if (reply) c_.sharing.watch(ino);
+    return reply;
   }
   Result<void> readdir(Ino ino, std::uint64_t offset, bool plus, const DirFiller& fill) override {
     return c_.listing_ops.readdir(ino, offset, plus, fill);
   }
   Result<void> fsyncdir(Handle handle) override { return c_.syncer.fsyncdir(handle); }
-  Result<void> releasedir(Handle handle) override { return c_.opener.close(handle); }
+  Result<void> releasedir(Handle handle) override {
+    if (const OpenFile* directory = c_.opens.file(handle)) c_.sharing.watch(directory->ino);
+    return c_.opener.close(handle);
+  }
 
  private:
   Components& c_;

@@ -52,6 +52,7 @@ class KernelCache final : public fs::KernelCache {
   bool write_back(const std::vector<Ino>& files, const std::function<bool()>& give_up) override;
   void invalidate_attributes(Ino ino) override;
   void break_leases(Ino file, bool writes) override;
+  std::map<Ino, bool> directory_locks() override;
   bool teach_size(Ino ino, std::uint64_t size, Time deadline) override;
   void prune(std::vector<Ino> inodes) override;
   bool has_inode(Ino ino) override;

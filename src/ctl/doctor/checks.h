@@ -38,4 +38,7 @@ void check_mount_paths(const Common& common, Checks& checks);
 // Connects to each live node from this host. Blocks.
 void check_peer_channel(const Overview& overview, Checks& checks);
 
+// Shows the directory locks and shared memory that two nodes have used at once. Blocks.
+void check_sharing(const Context& context, Checks& checks);
+
 }  // namespace etcfs::ctl::doctor

@@ -5,6 +5,7 @@
 
 #include <map>
 #include <optional>
+#include <span>
 #include <tuple>
 #include <vector>
 
@@ -38,6 +39,10 @@ class LocalLocks {
 
   std::vector<LegacyLock> held() const;                    // by file
   const LockOrigins& origins() const { return origins_; }  // of the held locks
+  std::span<const AdvisoryLock> held(Ino ino) const {
+    const auto found = files_.find(ino);
+    return found == files_.end() ? std::span<const AdvisoryLock>() : found->second.list.held;
+  }
   // Whether a lock is held, or was released so recently that a fence may ask for its proof.
   bool in_use() const;
   std::int64_t count() const { return count_; }

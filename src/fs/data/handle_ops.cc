@@ -97,6 +97,7 @@ Result<void> HandleOps::setlk(const Caller& caller, Ino ino, Handle handle,
                               const LockRequest& request, bool wait) {
   ETCFS_CHECK(d_.forwarding.forwarder.await_abandoned());
   ETCFS_CHECK(d_.opens.take_lock_loss(handle));
+  ETCFS_CHECK(d_.shared_memory.before_lock_change(ino, request));
   if (request.type == LockRequest::Type::kUnlock) return d_.advisory.unlock(ino, request);
   // The descriptor may be closed before the lock is granted.
   d_.opens.add_lock_owner(handle, request.owner);

@@ -5,6 +5,7 @@
 
 #include "fs/advisory/advisory.h"
 #include "fs/bodies/data_body.h"
+#include "fs/data/shared_memory.h"
 #include "fs/forward/closed_files.h"
 #include "fs/forward/forwarded_call.h"
 #include "fs/kernel/coherence.h"
@@ -27,6 +28,7 @@ class HandleOps {
     FileOpener& opener;
     const forward::ForwardedCall::Deps& forwarding;
     forward::ClosedFiles& closed_files;
+    SharedMemory& shared_memory;
     Processes* processes;  // may be null
   };
   explicit HandleOps(const Deps& deps) : d_(deps) {}

@@ -36,6 +36,22 @@ Result<void> Syncer::fsyncdir(Handle handle) {
   return d_.lease.wait();  // as in fsync
 }
 
+Result<void> Syncer::sync_files(const std::vector<Ino>& files) {
+  for (const Ino ino : files) {
+    d_.kernel.wait_for_release(ino);
+    if (d_.stream.fenced()) return Reason::kFenced;
+    const InodeRef file = d_.cache.find_file(ino);
+    if (!file || !file->is_regular()) continue;
+    const Pin pin(d_.cache, file);
+    if (const Result<void> flushed = d_.io.flush(file, /*data_only=*/true); !flushed) {
+      d_.opens.note_failed_writeback(file->ino);
+      return d_.lease.failure(flushed.error());
+    }
+  }
+  ETCFS_CHECK(d_.stream.sync());
+  return d_.lease.wait();  // as in fsync
+}
+
 Result<void> Syncer::sync() {
   const GatePass pass = d_.lifecycle.enter();
   if (!pass) return Reason::kShutdown;

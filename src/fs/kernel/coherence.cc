@@ -24,6 +24,15 @@ bool worth_listing_again(const FamilyState& dir) {
          (ReleaseGate::last_read(dir) > listed_at || rt::now() > listed_at + kMaxAge);
 }
 
+void clean_pages(KernelParts& k, const std::vector<Ino>& sorted) {
+  // write_back() opens the files, which needs a node that is serving. Invalidation works in any
+  // state.
+  const auto give_up = [&k, deadline = rt::now() + kKernelWritebackTimeout] {
+    return !k.d.lease.serving() || rt::now() >= deadline;
+  };
+  if (give_up() || !k.d.kernel.write_back(sorted, give_up)) k.pages.launder(sorted);
+}
+
 }  // namespace
 
 // --- Replies
@@ -198,6 +207,8 @@ Result<void> KernelCoherence::prepare_fsync(Ino file, Handle handle) {
   return {};
 }
 
+void KernelCoherence::wait_for_release(Ino file) { k_.gate.wait_for_end(file); }
+
 void KernelCoherence::before_truncate(InodeState& file, std::uint64_t size) {
   k_.copies.before_truncate(file, size);
 }
@@ -214,14 +225,7 @@ void KernelCoherence::write_back_mappings() {
     if (!may_map_writable(file.flags)) continue;
     if (k_.d.cache.find_file(file.ino) || k_.copies.is_inherited(file.ino)) files.insert(file.ino);
   }
-  if (files.empty()) return;
-  const std::vector<Ino> sorted(files.begin(), files.end());
-  // write_back() opens the files, which needs a node that is serving. Invalidation works in any
-  // state.
-  const auto give_up = [this, deadline = rt::now() + kKernelWritebackTimeout] {
-    return !k_.d.lease.serving() || rt::now() >= deadline;
-  };
-  if (give_up() || !k_.d.kernel.write_back(sorted, give_up)) k_.pages.launder(sorted);
+  if (!files.empty()) clean_pages(k_, {files.begin(), files.end()});
 }
 
 // Without the exclusive lock the kernel has no dirty page.
@@ -234,6 +238,14 @@ void KernelCoherence::write_back_mappings(Ino file) {
 void KernelCoherence::write_back_mappings(Ino file, std::uint64_t offset, std::uint64_t length) {
   k_.pages.invalidate_touched(file, offset, length);
 }
+
+void KernelCoherence::clean_mappings(Ino file) {
+  const InodeRef inode = k_.d.cache.find_file(file);
+  if (inode ? k_.copies.may_have_pages(*inode) : k_.copies.is_inherited(file))
+    clean_pages(k_, {file});
+}
+
+std::map<Ino, bool> KernelCoherence::directory_locks() { return k_.d.kernel.directory_locks(); }
 
 // --- References
 

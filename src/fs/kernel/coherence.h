@@ -6,6 +6,7 @@
 // several steps has an object of its own, declared below. Members block only if they say so.
 #pragma once
 
+#include <map>
 #include <memory>
 #include <optional>
 #include <span>
@@ -101,6 +102,7 @@ class KernelCoherence {
   void wait_for_refused_pages(Ino file);
   Result<void> take_write_error(Ino file, Handle handle);
   Result<void> prepare_fsync(Ino file, Handle handle);
+  void wait_for_release(Ino file);  // only the latter
   // The caller pins the file. Both may block.
   void before_truncate(InodeState& file, std::uint64_t size);
   void before_growth(InodeState& file, std::uint64_t size);
@@ -109,6 +111,8 @@ class KernelCoherence {
   void write_back_mappings();
   void write_back_mappings(Ino file);
   void write_back_mappings(Ino file, std::uint64_t offset, std::uint64_t length);
+  void clean_mappings(Ino file);          // keeps the pages; needs the kernel's inode lock
+  std::map<Ino, bool> directory_locks();  // see KernelCache; blocks
 
   // The kernel's references to inodes (docs/architecture/inode-lifetime.md).
   void add_reference(Ino ino, Ino parent);

@@ -99,6 +99,7 @@ KernelCoherence::Write::Write(KernelCoherence& kernel, Ino ino, Handle handle,
 }
 
 Result<void> KernelCoherence::Write::begin() {
+  if (w_.mapped) k_.d.opens.note_mapped_write(ino_);
   Result<void> allowed;
   if (!w_.mapped)
     allowed = k_.d.opens.check_change(ino_, handle_);

@@ -4,6 +4,7 @@
 
 #include <cstdint>
 #include <functional>
+#include <map>
 #include <optional>
 #include <string>
 #include <vector>
@@ -38,6 +39,9 @@ class KernelCache {
   // Another node may now read this open file, or also write it. Breaks the conflicting leases
   // (F_SETLEASE) of local programs in the background. Does not block.
   virtual void break_leases(Ino /*file*/, bool /*writes*/) {}
+  // The directories on which local programs hold a flock, for which the kernel sends no request.
+  // The value is true for an exclusive one. Blocks.
+  virtual std::map<Ino, bool> directory_locks() { return {}; }
   // Has the kernel ask for the attributes of a file that is open here until it knows its size,
   // which is this one. They are answered by Filesystem::known_attributes(). Blocks until then, or
   // until the deadline; false: it may not know it.

@@ -72,6 +72,7 @@ struct OpenInfo {
   bool linkable = false;             // created with O_TMPFILE and not linked since
   bool published = false;            // its open reference is in etcd or in the commit stream
   bool witnessed = false;            // it is stored as the witness of advisory locks in memory
+  bool mapped_writes = false;        // the kernel has written pages of a mapping back
   Time since = rt::now();
   Time written{};                  // the last write through any handle
   std::uint64_t write_errors = 0;  // a handle that has seen fewer reports one
@@ -119,6 +120,10 @@ class OpenFileTable {
     const OpenInfo* open = info(ino);
     return open && open->cached_writers > 0;
   }
+  bool has_mapped_writes(Ino ino) const {
+    const OpenInfo* open = info(ino);
+    return open && open->mapped_writes;
+  }
   bool is_direct(Handle handle) const;
   OpenDescriptor describe(Handle handle) const;  // which must exist
   // The open inodes of a family, and all open files outside snapshots. Both are sorted.
@@ -126,6 +131,9 @@ class OpenFileTable {
   std::vector<Ino> files() const;
 
   void note_written(Ino ino);
+  void note_mapped_write(Ino ino) {
+    if (OpenInfo* open = find(inodes_, ino)) open->mapped_writes = true;
+  }
   void note_linked(Ino ino) { inodes_.at(ino).linkable = false; }
   void note_published(Ino ino) {
     inodes_.at(ino).published = true;

@@ -4,40 +4,12 @@
 
 #include <algorithm>
 #include <chrono>
-#include <cstdint>
-#include <fstream>
-#include <sstream>
-#include <string>
 #include <thread>
 #include <utility>
 
-#include "input/mounts.h"
+#include "fuse/procfs/kernel_locks.h"
 
 namespace etcfs::fuse {
-namespace {
-
-// The unbroken leases on a filesystem. The value is true for a write lease.
-// A line is "1: LEASE  ACTIVE    READ  1234 00:2f:5678 0 EOF", with a hexadecimal device.
-std::map<Ino, bool> read_leases(const std::string& device) {
-  std::ifstream locks("/proc/locks");
-  std::map<Ino, bool> leases;
-  for (std::string line; std::getline(locks, line);) {
-    std::istringstream fields(line);
-    std::string number, kind, state, type, pid;
-    fields >> number >> kind >> state >> type >> pid;
-    // The type of a lease that is being broken is the one that it will have afterwards.
-    if ((kind != "LEASE" && kind != "DELEG") || type == "UNLCK") continue;
-    unsigned major = 0, minor = 0;
-    std::uint64_t ino = 0;
-    char colon = 0;
-    fields >> std::hex >> major >> colon >> minor >> colon >> std::dec >> ino;
-    if (!fields || input::device_name(major, minor) != device) continue;
-    leases[Ino{ino}] |= type == "WRITE";
-  }
-  return leases;
-}
-
-}  // namespace
 
 bool LeaseBreaker::add(Ino file, bool writes) {
   const std::lock_guard lock(mutex_);
@@ -60,7 +32,7 @@ void LeaseBreaker::run(const OwnMount& mount) {
     }
     if (files.empty()) return;
     const Clock::time_point begin = Clock::now();
-    const std::map<Ino, bool> leases = read_leases(mount.device);
+    const std::map<Ino, bool> leases = read_kernel_locks(mount.device, KernelLock::kLease);
     const Clock::duration read_time = Clock::now() - begin;
     for (const auto& [ino, write_lease] : leases)
       if (const auto file = files.find(ino); file != files.end() && (file->second || write_lease))

@@ -1,0 +1,55 @@
+// SharingMonitor: warns when two nodes rely on something that FUSE cannot provide across hosts: a
+// lock on a directory, or a mapped file as shared memory. It samples in a fiber that runs only
+// while a candidate is open (docs/architecture/advisory-locks.md#warnings). No public member
+// blocks.
+#pragma once
+
+#include <map>
+#include <set>
+
+#include "fs/data/shared_memory.h"
+#include "fs/kernel/coherence.h"
+#include "fs/mount/mount_status.h"
+#include "fs/store/guarded_writer.h"
+#include "meta/schema/sharing.h"
+
+namespace etcfs::fs {
+
+class SharingMonitor {
+ public:
+  struct Deps {
+    KernelCoherence& kernel;
+    const meta::Keys& keys;
+    const meta::Guard& guard;
+    const cluster::Membership& membership;
+    Lifecycle& lifecycle;
+    const RecordReader& reader;
+    const GuardedWriter& writer;
+    const OpenFileTable& opens;
+    const SharedMemory& shared_memory;
+    const MountStatus& status;
+  };
+  explicit SharingMonitor(const Deps& deps) : d_(deps) {}
+
+  void start();  // watches the inherited handles
+  // A directory was opened or closed, or a file got a read lock.
+  void watch(Ino ino);
+
+ private:
+  using Uses = std::map<Ino, bool>;  // true: exclusive
+
+  void run();
+  Uses sample();
+  Result<void> compare(const Uses& uses);
+  void report(Ino ino, const NodeName& other);
+  Result<void> publish(const Uses& uses, const meta::KeyValue& stored);
+
+  const Deps d_;
+  std::set<Ino> watched_;
+  std::set<Ino> conflicting_;                   // at the last comparison
+  std::vector<meta::SharingConflict> history_;  // oldest first
+  bool running_ = false, changed_ = false;
+  bool published_ = false;  // etcd may have this node's record
+};
+
+}  // namespace etcfs::fs
