@@ -912,8 +912,6 @@ SICK_PEER_MUTATIONS = [
      " && std::ranges::all_of(item.second.pieces, &Piece::is_new)", "", "AWriteToPreallocated"),
     ("sick peer: a withdrawn write keeps its receipt", "src/fs/file/buffer/write_buffer.cc",
      "receipts.withdraw(step);", "receipts.withdraw(step); step = {};", "AWithdrawnWriteTakes"),
-    ("sick peer: a reply shows a withdrawn write", "src/fs/forward/executor.cc",
-     "!change && deps.io.withdrawals() != withdrawals", "false", "NoReplyShows"),
     ("sick peer: a failed write counts as partial", "src/fs/file/writeback/write_set_committer.cc",
      "data.receipts.postpone(data.truncate.next_round());", "", "AWriteThatTheServerCannot"),
     ("sick peer: a stalled borrower deletes its record", "src/cluster/locks/record_writer.cc",

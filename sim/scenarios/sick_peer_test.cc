@@ -183,6 +183,13 @@ TEST(SickPeer, AServersSlowEtcdDelaysOtherFilesForAtMostThreeTtls) {
 // The next append finds the file clean on the server.
 void settle(Served& s) { EXPECT_EQ(s.append("1\n"), 0); }
 
+// While the file is open for cached writes, the server refuses appends.
+void write_on_server(Served& s) {
+  const File file = s.server->open("log", O_WRONLY);
+  EXPECT_EQ(s.server->write(file, 0, "S"), 0);
+  s.server->close(file);
+}
+
 TEST(SickPeer, AWriteThatTheServersDeviceHoldsUpIsLeftToItsSender) {
   for (const bool reads_hang : {true, false})
     with_service([reads_hang](Served& s) {
@@ -206,7 +213,7 @@ TEST(SickPeer, AWriteThatTheServerCannotStoreIsLeftToItsSender) {
     with_service([mixed](Served& s) {
       settle(s);
       if (mixed) {  // the server cannot withdraw the write, and loses its own one
-        EXPECT_EQ(s.server->write(s.server->open("log", O_WRONLY), 0, "S"), 0);
+        write_on_server(s);
         s.cluster.errors().expect("data loss: discarding unsynced data that could not be written");
         s.cluster.errors().expect(
             "data loss: write-back failed before the files' lock was released");
@@ -243,7 +250,7 @@ TEST(SickPeer, AServerWithAFullWriteBufferRefusesAWrite) {
 TEST(SickPeer, TheServersOwnWriteIsNotWithdrawn) {
   with_service([](Served& s) {
     settle(s);
-    EXPECT_EQ(s.server->write(s.server->open("log", O_WRONLY), 0, "S"), 0);
+    write_on_server(s);
     s.server->device().set_options({.turn = 2s});
     EXPECT_EQ(s.append("2\n"), 0);
     s.server->device().set_options({});
@@ -322,7 +329,7 @@ TEST(SickPeer, NoReplyShowsAWithdrawnWrite) {
     s.sender->spawn([&s] { (void)s.append("2\n"); });
     rt::sleep_for(100ms);
     s.sender->crash();
-    EXPECT_EQ(third.stat("log").size, 8U);
+    EXPECT_EQ(third.fstat({s.log.ino}).size, 8U);
     s.server->device().set_options({});
     EXPECT_EQ(third.get("log"), "start\n1\n");
   });
