@@ -626,6 +626,118 @@ TEST(Rejoin, NamesEndAtTheFirstCoveredChange) {
   }
 }
 
+// As in `cat source >> log; rm source`.
+TEST(Rejoin, NamesEndAtTheOldestDataOfADiscardedBuffer) {
+  for (const bool data : {false, true}) {
+    with_pair([data](Pair& p) {
+      p.add_files({"source"});
+      const Pid holder = p.fork(), other = p.fork();
+      p.lock_as(holder, "d/lock");
+      p.cut();
+      p.as(other, [&] { return p.a.mkdir("e/before"); });
+      p.as(other, [&] { return p.a.write(p.data, 3, "old"); });
+      p.as(other, [&] { return p.a.unlink("e/source"); });
+      p.as(holder, [&] { return data ? p.a.write(p.data, 6, "new") : p.a.unlink("d/data"); });
+      p.lock_on_b(kExclusive);
+      p.heal();
+      EXPECT_EQ(p.b.get("d/data"), "old");
+      EXPECT_EQ(p.b.list("e"), (NameList{"before", "source"}));
+    });
+  }
+}
+
+TEST(Rejoin, AnUnknownOpenerMayBeAnyWriter) {
+  for (const LockRequest& request : {kWholeFlock, kExclusive}) {
+    with_pair([&](Pair& p) {
+      const Pid shell = p.fork();
+      LockRequest own = request;
+      own.pid = shell;
+      EXPECT_EQ(p.a.lock(p.lock, own), 0);  // unidentified, as after a reload
+      p.a.processes().note_open(p.fork(shell), p.lock.handle);
+      p.cut();
+      p.write_as(shell, "d/data");
+      p.a.processes().exit(shell);
+      p.lock_on_b(request);
+      p.heal();
+      EXPECT_EQ(p.b.get("d/data"), "old");
+    });
+  }
+}
+
+TEST(Rejoin, TheOpenerIsLookedUpOnce) {
+  with_pair([](Pair& p) {
+    const Pid opener = p.fork();
+    const File lock = p.lock_as(opener, "d/lock", kWholeFlock);
+    const Pid child = p.fork(opener);
+    EXPECT_EQ(p.a.lock(lock, {.kind = LockRequest::Kind::kFlock, .owner = 1}), 0);
+    p.a.processes().exit(opener);
+    p.as(child, [&] { return p.a.lock(lock, kWholeFlock); });
+    p.cut();
+    p.write_as(p.fork(), "d/data");
+    p.lock_on_b(kWholeFlock);
+    p.heal();
+    EXPECT_EQ(p.b.get("d/data"), "new");
+  });
+}
+
+TEST(Rejoin, AnExitingPosixOwnerCostsOnlyItsDescendants) {
+  with_pair([](Pair& p) {
+    const Pid server = p.fork();
+    const File lock = p.open_as(server, "d/lock");
+    const Pid worker = p.fork(server), child = p.fork(worker);
+    p.fork(server);
+    p.as(worker, [&] { return p.a.lock(lock, kExclusive); });
+    p.cut();
+    p.lock_on_b(kExclusive);
+    p.a.processes().exit(worker);
+    p.heal();
+    EXPECT_EQ(p.a.processes().stopped(), Pids{child});
+  });
+}
+
+TEST(Rejoin, AScriptGivesUpItsLockUnlessItSeesItsCommandFail) {
+  for (const bool killed : {false, true}) {
+    with_pair([killed](Pair& p) {
+      p.add_files({"a", "lock"});
+      const Pid script = p.fork(), command = p.fork(script), loser = killed ? command : p.fork();
+      p.lock_as(script, "e/lock", kWholeFlock);
+      p.lock_as(loser, "d/lock");
+      rt::sleep_for(1s);
+      p.cut();
+      p.write_as(loser, "d/data");
+      p.as(command, [&] { return p.a.rename("e/a", "e/b"); });
+      if (!killed) p.a.processes().exit(command);
+      p.lock_on_b(kExclusive);
+      p.heal();
+      EXPECT_EQ(p.a.processes().stopped(), killed ? Pids{loser} : (Pids{script, loser}));
+    });
+  }
+}
+
+TEST(Rejoin, AStandbyThatCannotWriteIsRefusedItsLock) {
+  for (const bool has_data : {false, true}) {
+    with_pair([has_data](Pair& p) {
+      const Pid primary = p.fork(), standby = p.fork();
+      p.lock_as(primary, "d/lock");
+      const File lock = p.open_as(standby, "d/lock");
+      if (has_data) p.open_as(standby, "d/data");
+      const LockRequest request{.type = LockRequest::Type::kWrite, .owner = 2};
+      int result = -1;
+      p.b.spawn([&] {
+        p.a.as_process(standby, [&] { result = p.a.lock(lock, request, /*wait=*/true); });
+      });
+      rt::sleep_for(1s);
+      p.cut();
+      p.write_as(primary, "d/data");
+      p.lock_on_b(kExclusive);
+      p.heal();
+      rt::sleep_for(5s);
+      EXPECT_EQ(result, has_data ? EIO : 0);
+      EXPECT_EQ(p.b_is_locked_out(), !has_data);
+    });
+  }
+}
+
 TEST(Rejoin, ACoveredAttributeDoesNotReturnWithALaterRecord) {
   with_pair([](Pair& p) {
     const auto set = [&](const fs::SetAttr& attributes) {

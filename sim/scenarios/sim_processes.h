@@ -34,6 +34,7 @@ class SimProcesses final : public fs::Processes {
   fs::StoppedHolders stop(const std::vector<fs::LockedHandle>& locks) {
     fs::StoppedHolders out;
     for (const fs::LockedHandle& lock : locks) {
+      if (lock.spared) continue;
       const auto sharers = descriptors({{lock.handle, lock.ino}})[lock.handle];
       const auto holders = fs::holders_of(lock.owners, sharers);
       if (holders.size() < sharers.size()) out.spared.insert(lock.handle);

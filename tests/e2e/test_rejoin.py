@@ -229,6 +229,24 @@ class LostLock(Fenced):
         self.assertEqual(b"standby!", (self.dir_b / "journal").read_bytes())
         self.assertEqual(b"0" * 4096, (self.dir_b / "mapped").read_bytes())
 
+    def test_with_eio_a_posix_lock_bars_later_children_and_orphans(self):
+        self.expect_error("a", BARRED)
+        self.mount_a("-o", "lost-locks=eio")
+        # The child takes the lock and answers until it exits. Then the server answers again.
+        owner = self.program("fd = os.open('lock', RW); child = os.fork(); "
+                             "os.waitpid(child, 0) if child else fcntl.lockf(fd, EX)",
+                             ["unshare", "-pf", "--kill-child", "sh", "-c", '"$@"; exit', "init"])
+        self.partition()
+        self.on_b("fcntl.lockf(os.open('lock', RW), EX)")
+        self.heal()
+        run = ("shell = subprocess.Popen(['bash', '-c', f'{}'], pass_fds=[fd], stderr=subprocess.PIPE); "
+               "shell.wait(); shell.communicate()").format
+        self.assertEqual("ok", owner(run("(while kill -0 $$; do sleep 0.01; done; echo orphan >&{fd}) &")))
+        self.bed.kill_serving("a")
+        self.assertEqual("ok", owner(run("echo child >&{fd}")))
+        self.assertEqual(["ok", "ok"], [owner("os._exit(0)"), owner("os.write(fd, b'server')")])
+        self.assertEqual(b"server", (self.dir_b / "lock").read_bytes())
+
     def test_with_report_the_descriptor_fails_once(self):
         self.mount_a("-o", "lost-locks=report")
         holder = self.program(self.TAKE)

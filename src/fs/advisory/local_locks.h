@@ -24,7 +24,6 @@ struct ReleasedLocks {
   LockOrigin origin;
   bool file_deleted = false;  // by this node
 };
-using LockOrigins = std::map<std::pair<Ino, std::uint64_t>, LockOrigin>;  // by file and owner
 
 class LocalLocks {
  public:

@@ -102,6 +102,7 @@ Result<void> HandleOps::setlk(const Caller& caller, Ino ino, Handle handle,
   // The descriptor may be closed before the lock is granted.
   d_.opens.add_lock_owner(handle, request.owner);
   LockOrigin origin = identify_locker(handle);
+  if (wait) ETCFS_CHECK(d_.opens.admit_waiter(origin.taker));
   const Result<void> locked = d_.advisory.lock(caller, ino, request, wait);
   if (locked) await_size(ino, handle);
   // Without a lease, neither a grant nor a conflict is certain.
@@ -120,9 +121,11 @@ LockOrigin HandleOps::identify_locker(Handle handle) {
   const OpenFile* file = d_.opens.file(handle);
   if (!d_.processes || !request || !file) return {.handle = handle};
   const Time opened = file->opened;
+  // Only once: that thread may have exited, and each lookup keeps its id in the table.
+  if (!file->opener_process) d_.opens.set_opener(handle, d_.processes->identify(file->opener));
   LockOrigin origin{.handle = handle,
                     .taker = d_.processes->identify(request->caller()),
-                    .opener = d_.processes->identify(file->opener)};
+                    .opener = file->opener_process};
   d_.processes->await(origin.taker, kLockerPatience);
   d_.processes->await(origin.opener, kLockerPatience);
   if (id_of(origin.opener).started > opened) origin.opener = nullptr;  // its id was reused

@@ -3,6 +3,7 @@
 
 #include <functional>
 #include <map>
+#include <memory>
 #include <set>
 #include <string>
 #include <utility>
@@ -11,6 +12,8 @@
 #include "fs/types.h"
 
 namespace etcfs::fs {
+
+struct Process;
 
 struct RejoinLosses {
   std::vector<Ino> files;  // and directories
@@ -24,16 +27,18 @@ struct RejoinLosses {
 struct LockedHandle {
   struct Owner {
     static Owner of(const LockRequest& lock) {
-      return {lock.owner, lock.kind == LockRequest::Kind::kFlock ? 0 : lock.pid};
+      return {lock.owner, lock.kind == LockRequest::Kind::kFlock ? 0 : lock.pid, nullptr};
     }
     std::uint64_t id = 0;
-    std::int32_t pid = 0;  // of a POSIX or OFD lock; 0: a flock, or unknown
+    std::int32_t pid = 0;                  // of a POSIX or OFD lock; 0: a flock, or unknown
+    std::shared_ptr<const Process> taker;  // may be null
   };
 
   Handle handle = 0;
   Ino ino;
   bool holders_pending = true;
   std::vector<Owner> owners;  // empty: unknown
+  bool spared = false;        // earlier: only the descendants of barred processes must not use it
 };
 
 struct StoppedHolders {

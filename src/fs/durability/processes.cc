@@ -38,8 +38,12 @@ std::vector<ProcessDescriptor> holders_of(std::span<const LockedHandle::Owner> o
                                           std::span<const ProcessDescriptor> sharers) {
   std::vector<ProcessRef> roots;
   for (const LockedHandle::Owner& owner : owners) {
+    if (!is_posix_owner(owner, sharers)) continue;
     const auto own = std::ranges::find(sharers, owner.pid, &ProcessDescriptor::pid);
-    if (own != sharers.end() && is_posix_owner(owner, sharers)) roots.push_back(own->process);
+    if (own != sharers.end())
+      roots.push_back(own->process);
+    else if (id_of(owner.taker).pid == owner.pid)  // it is exiting, or closing the descriptor
+      roots.push_back(owner.taker);
   }
   if (owners.empty() || roots.size() < owners.size()) return {sharers.begin(), sharers.end()};
   // A child of a sharer has the descriptor from that parent, even if that is a container's init.

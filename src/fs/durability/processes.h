@@ -98,5 +98,6 @@ struct LockOrigin {
   ProcessRef opener;  // of the handle: flock(1) locks for the shell that has opened the file
   Time since{};
 };
+using LockOrigins = std::map<std::pair<Ino, std::uint64_t>, LockOrigin>;  // by file and owner
 
 }  // namespace etcfs::fs

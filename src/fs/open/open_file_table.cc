@@ -239,9 +239,12 @@ bool OpenFileTable::refuses_mapped_pages(Ino ino) const {
   return open && open->failed_read_writers > 0;
 }
 
-std::vector<LockedHandle> OpenFileTable::handles_of(const std::vector<LegacyLock>& locks) const {
+std::vector<LockedHandle> OpenFileTable::handles_of(const std::vector<LegacyLock>& locks,
+                                                    const LockOrigins& origins) const {
   std::map<std::pair<Ino, std::uint64_t>, LockedHandle::Owner> owners;
   for (const auto& [ino, lock] : locks) owners[{ino, lock.owner}] = LockedHandle::Owner::of(lock);
+  for (auto& [key, owner] : owners)
+    if (origins.contains(key)) owner.taker = origins.at(key).taker;
   std::vector<LockedHandle> out;
   for (const auto& [handle, file] : handles_) {
     LockedHandle locked{.handle = handle, .ino = file.ino};
@@ -257,7 +260,8 @@ std::vector<LockedHandle> OpenFileTable::handles_of(const std::vector<LegacyLock
 void OpenFileTable::note_lock_loss(const LockedHandle& lock, bool stop_holders) {
   OpenFile& file = handles_.at(lock.handle);
   file.lost_owners = lock.owners;
-  if (file.stops_holders) file.lost_owners.clear();  // an earlier loss concerns all its processes
+  // An earlier loss concerns all its processes.
+  if (file.unlocked && file.stops_holders) file.lost_owners.clear();
   file.unlocked = true;
   file.stops_holders = file.holders_pending = stop_holders;
   journal(lock.handle, file);
@@ -266,8 +270,8 @@ void OpenFileTable::note_lock_loss(const LockedHandle& lock, bool stop_holders) 
 std::vector<LockedHandle> OpenFileTable::lost_locks() const {
   std::vector<LockedHandle> out;
   for (const auto& [handle, file] : handles_)
-    if (file.unlocked && file.stops_holders)
-      out.push_back({handle, file.ino, file.holders_pending, file.lost_owners});
+    if (file.stops_holders)
+      out.push_back({handle, file.ino, file.holders_pending, file.lost_owners, !file.unlocked});
   return out;
 }
 
@@ -279,7 +283,8 @@ void OpenFileTable::note_stopped(const StoppedHolders& holders) {
   for (auto& [handle, file] : handles_) {
     const bool spared = holders.spared.contains(handle);
     if (std::exchange(file.holders_pending, false)) {
-      if (spared) file.unlocked = file.stops_holders = false;
+      if (spared) file.unlocked = false;
+      if (spared && holders.barred.empty()) file.stops_holders = false;
       if (!spared) fail(handle, file);
       file.lost_owners.clear();
       journal(handle, file);
@@ -289,6 +294,15 @@ void OpenFileTable::note_stopped(const StoppedHolders& holders) {
         may_map_writable(file.flags) && std::ranges::count(holders.mapped, file.ino) > 0;
     if (writes(file.flags) && (holders.unidentified || mapped || barred)) fail(handle, file);
   }
+}
+
+Result<void> OpenFileTable::admit_waiter(const ProcessRef& process) {
+  const auto failed = failed_handles_.extract(id_of(process));
+  const auto exists = [this](Handle handle) { return file(handle) != nullptr; };
+  if (!failed || std::ranges::none_of(failed.mapped(), exists)) return {};
+  ETCFS_LOG_WARN("refused an advisory lock to a process that must reopen its files after the fence",
+                 log::field("pid", failed.key().pid));
+  return Reason::kIo;
 }
 
 void OpenFileTable::fail(Handle handle, OpenFile& file) {

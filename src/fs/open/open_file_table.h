@@ -13,6 +13,7 @@
 #include "fs/durability/discarded_files.h"
 #include "fs/durability/loss_ledger.h"
 #include "fs/durability/losses.h"
+#include "fs/durability/processes.h"
 #include "fs/lifecycle/request_context.h"
 #include "fs/open/io_stream.h"
 
@@ -42,6 +43,7 @@ struct OpenFile {
   std::vector<LockedHandle::Owner> lost_owners;  // with stops_holders; empty: unknown
   std::int32_t opener = 0;                       // a thread; 0: unknown
   Time opened{};
+  ProcessRef opener_process;  // looked up at the first lock request
   Kept kept;
 };
 
@@ -143,6 +145,9 @@ class OpenFileTable {
   // For SizeRefresher. Null if the file is not open.
   KernelSize* kernel_size(Ino ino);
 
+  void set_opener(Handle handle, const ProcessRef& process) {
+    handles_.at(handle).opener_process = process;
+  }
   void add_lock_owner(Handle handle, std::uint64_t owner);
   void remove_lock_owner(Handle handle, std::uint64_t owner);
   OpenFile::LockOwners take_lock_owners(Handle handle);
@@ -182,10 +187,17 @@ class OpenFileTable {
   bool refuses_mapped_pages(Ino ino) const;
 
   // The handles through which the owners of these locks have locked, in ascending order.
-  std::vector<LockedHandle> handles_of(const std::vector<LegacyLock>& locks) const;
+  std::vector<LockedHandle> handles_of(const std::vector<LegacyLock>& locks,
+                                       const LockOrigins& origins = {}) const;
   void note_lock_loss(const LockedHandle& lock, bool stop_holders);
   std::vector<LockedHandle> lost_locks() const;  // whose holders are or will be stopped
   void note_stopped(const StoppedHolders& holders);
+  void note_failed_for(ProcessId process, Handle handle) {
+    failed_handles_[process].push_back(handle);
+  }
+  // Fails once for a process with a descriptor that the rejoin has made fail. It may be a standby,
+  // which would get its lock and then be unable to write.
+  Result<void> admit_waiter(const ProcessRef& process);
 
   void reply_sent(RequestContext& request);
 
@@ -203,6 +215,7 @@ class OpenFileTable {
 
   const Deps d_;
   std::map<Ino, OpenInfo> inodes_;
+  std::map<ProcessId, std::vector<Handle>> failed_handles_;
   std::unordered_map<Handle, OpenFile> handles_;
   // The kernel may still close a handle of a previous process, so each has its own numbers.
   Handle next_handle_ = (d_.generation << 40) + 1;

@@ -3,6 +3,7 @@
 // (docs/architecture/rejoin.md).
 #pragma once
 
+#include <map>
 #include <set>
 #include <vector>
 
@@ -31,13 +32,16 @@ class HolderStopper {
   bool run(const StopHolders& stop);
 
  private:
+  std::map<Handle, Ino> new_failures() const;
+  void record_failures();
+  std::set<ProcessId> find_losers() const;
   std::vector<LegacyLock> find_useless_locks();
-  bool is_useless(std::span<const ProcessDescriptor> holders,
-                  const std::set<std::int32_t>& failing) const;
+  bool is_useless(std::span<const ProcessDescriptor> holders, const std::set<std::int32_t>& failing,
+                  const std::set<ProcessId>& losers) const;
 
   const Deps d_;
   std::set<Handle> old_failures_;
-  std::set<ProcessId> lost_changes_;
+  std::set<ProcessRef> lost_changes_;
   std::set<std::int32_t> killed_, barred_;
 };
 

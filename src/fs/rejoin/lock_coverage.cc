@@ -25,7 +25,9 @@ void LockCoverage::add(const UnprovenLock& lock, std::span<const ProcessDescript
   const bool posix = is_posix_owner(lock.owner, sharers);
   if (await_identity(origin.taker) || sharers.empty()) add_holder(origin.taker);
   if (posix && is_identified(origin.taker)) return;
-  if (await_identity(origin.opener) || sharers.empty()) add_holder(origin.opener);
+  const bool owner_found =
+      posix && std::ranges::count(sharers, lock.owner.pid, &ProcessDescriptor::pid) > 0;
+  if (await_identity(origin.opener) || !owner_found) add_holder(origin.opener);
   for (const ProcessDescriptor& holder : holders_of({&lock.owner, 1}, sharers))
     add_holder(holder.process);
 }

@@ -57,6 +57,12 @@ bool destroys_data(const UncommittedWrite& write) {
   return write.clears || (write.file.cut != UINT64_MAX && write.file.segments.empty());
 }
 
+Time first_change(const UncommittedWrite& write) {
+  Time first = write.since;
+  for (const Authors::Author& author : write.authors.all()) first = std::min(first, author.first);
+  return first;
+}
+
 Time last_change(const UncommittedWrite& write) {
   Time last{};
   for (const Authors::Author& author : write.authors.all()) last = std::max(last, author.last);
@@ -207,10 +213,34 @@ void Rejoin::update_coverage() {
   if (unproven.empty()) return;
   coverage_.add(unproven);
   for (const UncommittedWrite* write : std::span(writes_).subspan(next_write_)) {
-    const std::optional<Time> covered = coverage_.first_covered(write->authors);
-    if (!covered || is_forwarded(*write)) continue;
+    if (!coverage_.first_covered(write->authors) || is_forwarded(*write)) continue;
     covered_data_.insert(write->file.ino);
-    first_covered_write_ = std::min(first_covered_write_, *covered);
+    first_lost_write_ = std::min(first_lost_write_, first_change(*write));
+  }
+  find_writes_lost_with_steps();
+}
+
+// A discarded step also costs the data that its files had in the buffer. That data is older, so
+// earlier changes of names are discarded in turn.
+void Rejoin::find_writes_lost_with_steps() {
+  const auto covered = [this](const TreeChange& change) {
+    return !change.forwarded && coverage_.first_covered(change.authors);
+  };
+  const auto first_covered = std::ranges::find_if(changes_, covered);
+  std::map<Ino, Time> buffered_since;
+  std::size_t end = writes_.size();
+  for (auto it = changes_.end(); it != changes_.begin();) {
+    const TreeChange& change = *--it;
+    for (; end > next_write_ && writes_[end - 1]->step >= change.step; --end)
+      if (const UncommittedWrite& write = *writes_[end - 1]; !is_forwarded(write)) {
+        Time& since = buffered_since.try_emplace(write.file.ino, Time::max()).first->second;
+        since = std::min(since, first_change(write));
+      }
+    const bool late = it >= first_covered || change.at >= first_lost_write_;
+    if (change.forwarded || !(change.concerns_one_file() ? covered(change) : late)) continue;
+    for (const TreeChange::InodeChange& inode : change.inodes)
+      if (buffered_since.contains(inode.ino) && !only_renames(change, inode.ino))
+        first_lost_write_ = std::min(first_lost_write_, buffered_since.at(inode.ino));
   }
 }
 
@@ -296,16 +326,20 @@ void Rejoin::skip(const TreeChange& change) {
   }
 }
 
+bool Rejoin::only_renames(const TreeChange& change, Ino ino) const {
+  const auto names_it = [ino](const TreeChange::EntryChange& entry) {
+    return entry.record && entry.record->ino == ino;
+  };
+  return !ino.is_directory() && !created_.contains(ino) &&
+         std::ranges::any_of(change.entries, names_it);
+}
+
 // A file that has only lost a new name is still complete under its old one. One that should have
 // been removed or replaced is not what a program expects under its name.
 void Rejoin::discard(const TreeChange& change) {
   d_.stopper.note_discarded(change.authors);
   for (const TreeChange::InodeChange& inode : change.inodes) {
-    const auto names_it = [&](const TreeChange::EntryChange& entry) {
-      return entry.record && entry.record->ino == inode.ino;
-    };
-    const bool moved = !inode.ino.is_directory() && !created_.contains(inode.ino) &&
-                       std::ranges::any_of(change.entries, names_it);
+    const bool moved = only_renames(change, inode.ino);
     if (moved) misplaced_.insert(inode.ino);
     if (const TreeChange::EntryChange* entry = entry_taken_from(change, inode))
       kept_names_.try_emplace(inode.ino, entry->directory, entry->name);
@@ -339,7 +373,7 @@ std::size_t Rejoin::report_lost_locks(const LockReclaimer::Owners& lost) {
     for (const LockOwner& owner : ended_.legacy.lock_owners)
       if (const OpenFile* file = d_.opens.file(owner.handle))
         locks.push_back({file->ino, {.owner = owner.owner}});
-  const std::vector<LockedHandle> handles = d_.opens.handles_of(locks);
+  const std::vector<LockedHandle> handles = d_.opens.handles_of(locks, ended_.lock_origins);
   for (const LockedHandle& handle : handles) d_.opens.note_lock_loss(handle, d_.stop_lock_holders);
   log_lost_locks(ended_, lost);
   return handles.size();

@@ -38,11 +38,13 @@ class Rejoin {
   Result<void> erase_reclaiming();
   Result<void> replay();
   void update_coverage();
-  bool follows_loss(Time at) const { return !lost_.empty() || at >= first_covered_write_; }
+  void find_writes_lost_with_steps();
+  bool follows_loss(Time at) const { return !lost_.empty() || at >= first_lost_write_; }
   bool is_covered(const TreeChange& change);
   Result<void> replay_change(const TreeChange& change);
   Result<void> replay_writes(StepNo before);  // 0: all
   Result<void> replay_write(const UncommittedWrite& write);
+  bool only_renames(const TreeChange& change, Ino ino) const;  // or links an existing file
   void discard_all();
   void discard(const UncommittedWrite& write);
   void discard(const TreeChange& change);
@@ -57,7 +59,7 @@ class Rejoin {
   LockReclaimer locks_;
   LockCoverage coverage_;
   std::set<Ino> covered_data_;  // these have a covered write
-  Time first_covered_write_ = Time::max();
+  Time first_lost_write_ = Time::max();
   std::set<Ino> covered_records_;  // later records of these contain a covered change
   std::vector<TreeChange> changes_;
   std::vector<const UncommittedWrite*> writes_;

@@ -42,6 +42,10 @@ bool BarredProcesses::add(int pid) {
   return true;
 }
 
+void BarredProcesses::remove(int pid) {
+  if (const auto process = processes_.extract(pid)) ::close(process.mapped().pidfd);
+}
+
 void BarredProcesses::add_threads(int pid, const std::set<int>& threads) {
   if (contains(pid)) processes_.at(pid).threads.insert(threads.begin(), threads.end());
 }
@@ -68,8 +72,7 @@ void BarredProcesses::forget_if_reused(int tid) {
   const auto found = std::ranges::find_if(
       processes_, [tid](const auto& item) { return item.second.threads.contains(tid); });
   if (found == processes_.end() || !is_reaped(found->second.pidfd) || ::kill(tid, 0) != 0) return;
-  ::close(found->second.pidfd);
-  processes_.erase(found);
+  remove(found->first);
 }
 
 void BarredProcesses::forget_exited() {

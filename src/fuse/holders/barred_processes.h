@@ -20,6 +20,7 @@ class BarredProcesses {
   void open(MemoryFile* memory, const MemoryFile* previous);
 
   bool add(int pid);  // false: it was barred already, or has exited
+  void remove(int pid);
   void add_threads(int pid, const std::set<int>& threads);
   bool kill(int pid);  // one that was added
   bool empty() const { return processes_.empty(); }

@@ -138,6 +138,12 @@ ProcessDetails DescriptorSearch::details(int pid, int descriptor) {
   });
 }
 
+bool DescriptorSearch::is_reused(fs::ProcessId id) {
+  const fs::ProcessId now =
+      threads_.call(kAskTimeout, [id] { return LineageReader::read_id(id.pid); });
+  return now.pid != 0 && now != id;
+}
+
 int DescriptorSearch::process_of(int thread) {
   return threads_.call(kAskTimeout, [thread] { return read_process_id(thread); });
 }

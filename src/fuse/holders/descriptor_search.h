@@ -13,6 +13,7 @@
 #include <string>
 #include <vector>
 
+#include "fs/durability/processes.h"
 #include "fs/types.h"
 #include "fuse/holders/proc_threads.h"
 
@@ -50,7 +51,8 @@ class DescriptorSearch {
   void ask_handles(std::vector<FoundDescriptor>& descriptors);
   std::vector<Ino> shared_mappings(int pid);
   ProcessDetails details(int pid, int descriptor);
-  int process_of(int thread);  // 0: unknown
+  int process_of(int thread);        // 0: unknown
+  bool is_reused(fs::ProcessId id);  // whether another process is known to have that pid now
 
  private:
   std::string device_;

@@ -49,6 +49,10 @@ fs::Process LineageReader::read(std::int32_t thread, Time now) {
   return process;
 }
 
+fs::ProcessId LineageReader::read_id(std::int32_t pid) {
+  return read_facts(pid).value_or(Facts{}).id;
+}
+
 // A subreaper is invisible. A child betrays it by a cgroup or session that it cannot have
 // inherited.
 fs::Process LineageReader::try_read(std::int32_t pid, Time now) {

@@ -17,6 +17,7 @@ class LineageReader {
  public:
   // Unidentified if the thread is gone or invisible, or is the kernel's and so works for others.
   fs::Process read(std::int32_t thread, Time now);
+  static fs::ProcessId read_id(std::int32_t pid);  // empty if the process is gone
 
  private:
   struct Facts {

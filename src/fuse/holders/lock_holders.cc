@@ -19,7 +19,10 @@ fs::StoppedHolders LockHolders::stop(const std::vector<fs::LockedHandle>& locks,
   std::set<fs::Handle> unfound;
   for (const fs::LockedHandle& lock : locks) {
     lost_[lock.handle] = lock.ino;
-    spared_.erase(lock.handle);
+    if (lock.spared)
+      spared_.try_emplace(lock.handle);
+    else
+      spared_.erase(lock.handle);
     if (lock.holders_pending) unfound.insert(lock.handle);
   }
   cleared_.clear();
@@ -27,14 +30,13 @@ fs::StoppedHolders LockHolders::stop(const std::vector<fs::LockedHandle>& locks,
   fs::DescriptorsByHandle seen;  // includes the owners of POSIX locks after their death
   // A holder may fork between the search and the signal. One that lives on meets bars().
   for (bool again = !unfound.empty(); std::exchange(again, false);) {
-    for (const auto& [handle, sharers] : processes_.descriptors(lost_)) {
-      unfound.erase(handle);
-      seen[handle].insert(seen[handle].end(), sharers.begin(), sharers.end());
-    }
+    fs::DescriptorsByHandle found = processes_.descriptors(lost_);
+    for (const auto& [handle, sharers] : found) unfound.erase(handle);
     for (const fs::LockedHandle& lock : locks)
-      if (stop_holders(lock, seen[lock.handle], stopped)) again = policy_ == LostLocks::kKill;
+      if (!lock.spared && stop_holders(lock, found[lock.handle], seen[lock.handle], stopped))
+        again = policy_ == LostLocks::kKill;
   }
-  stopped.spared = spared_;
+  for (const auto& [handle, spared] : spared_) stopped.spared.insert(handle);
   for (const Time deadline = rt::now() + kExitPatience;; rt::sleep_for(kExitPoll)) {
     std::erase_if(unfound, is_closing);
     if (unfound.empty() || rt::now() >= deadline) break;
@@ -53,10 +55,26 @@ fs::StoppedHolders LockHolders::stop(const std::vector<fs::LockedHandle>& locks,
 }
 
 bool LockHolders::stop_holders(const fs::LockedHandle& lock,
-                               std::span<const fs::ProcessDescriptor> sharers,
+                               std::span<const fs::ProcessDescriptor> found,
+                               std::vector<fs::ProcessDescriptor>& sharers,
                                fs::StoppedHolders& stopped) {
-  const std::vector<fs::ProcessDescriptor> holders = fs::holders_of(lock.owners, sharers);
-  if (holders.size() < sharers.size()) spared_.insert(lock.handle);
+  const bool first_search = sharers.empty();
+  sharers.insert(sharers.end(), found.begin(), found.end());
+  std::vector<fs::ProcessDescriptor> holders = fs::holders_of(lock.owners, sharers);
+  const bool spares = holders.size() < sharers.size();
+  std::erase_if(holders, [found](const fs::ProcessDescriptor& holder) {
+    return std::ranges::count(found, holder.pid, &fs::ProcessDescriptor::pid) == 0;
+  });
+  if (spares) {
+    // An owner that the search has missed may still be running.
+    for (const fs::LockedHandle::Owner& owner : lock.owners)
+      if (first_search && fs::id_of(owner.taker).pid == owner.pid)
+        holders.push_back({.pid = owner.pid, .process = owner.taker, .number = -1});
+    Spared& spared = spared_[lock.handle];
+    for (const fs::ProcessDescriptor& sharer : found) spared.sharers.insert(sharer.pid);
+    for (const fs::ProcessDescriptor& holder : holders)
+      if (fs::is_identified(holder.process)) spared.holders.push_back(holder.process);
+  }
   bool any = false;
   for (const fs::ProcessDescriptor& holder : holders)
     any |= stop_process(holder, lock.ino, stopped);
@@ -67,6 +85,10 @@ bool LockHolders::stop_process(const fs::ProcessDescriptor& holder, Ino file,
                                fs::StoppedHolders& stopped) {
   barred_.forget_if_reused(holder.pid);
   if (!barred_.add(holder.pid)) return false;
+  if (search_.is_reused(fs::id_of(holder.process))) {  // after add(), whose pidfd gets the signal
+    barred_.remove(holder.pid);
+    return false;
+  }
   cleared_.clear();
   const ProcessDetails details = search_.details(holder.pid, holder.number);
   barred_.add_threads(holder.pid, details.threads);
@@ -89,8 +111,11 @@ bool LockHolders::stop_process(const fs::ProcessDescriptor& holder, Ino file,
   return true;
 }
 
-bool LockHolders::has_barred_ancestor(const fs::ProcessRef& process) const {
-  return !fs::is_identified(process) ||
+bool LockHolders::has_barred_ancestor(const fs::ProcessRef& process, const Spared& spared) const {
+  const auto may_be_ancestor = [&](const fs::ProcessRef& holder) {
+    return fs::may_descend(process, holder, spared.sharers);
+  };
+  return !fs::is_identified(process) || std::ranges::any_of(spared.holders, may_be_ancestor) ||
          std::ranges::any_of(process->lineage, [this](const fs::Process::Member& member) {
            return barred_.contains(member.id.pid);
          });
@@ -105,7 +130,8 @@ bool LockHolders::bars(int tid) {
   if (const int pid = lost.empty() ? 0 : search_.process_of(tid); pid != 0)
     for (const auto& [handle, own] : processes_.descriptors_of({pid}, lost)) {
       if (!lost_.contains(handle)) continue;
-      if (spared_.contains(handle) && !has_barred_ancestor(own.front().process)) continue;
+      if (spared_.contains(handle) && !has_barred_ancestor(own.front().process, spared_.at(handle)))
+        continue;
       fs::StoppedHolders inherited;  // from a process that was stopped, so they have failed already
       stop_process(own.front(), lost.at(handle), inherited);
       return true;
@@ -120,8 +146,9 @@ void LockHolders::forget_old_answers() {
   next_cleanup_ = rt::now() + kCleanupInterval;
   cleared_.clear();
   barred_.forget_exited();
-  if (barred_.empty())
-    for (const fs::Handle handle : std::exchange(spared_, {})) lost_.erase(handle);
+  // A holder that was not killed may have left children.
+  if (barred_.empty() && policy_ == LostLocks::kKill)
+    for (const auto& [handle, spared] : std::exchange(spared_, {})) lost_.erase(handle);
 }
 
 }  // namespace etcfs::fuse

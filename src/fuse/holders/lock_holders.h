@@ -41,11 +41,18 @@ class LockHolders {
   }
 
  private:
+  // The descriptor of a lost POSIX lock, which only the descendants of its holders must not use.
+  struct Spared {
+    std::vector<fs::ProcessRef> holders;
+    std::set<std::int32_t> sharers;
+  };
+
   // Both return whether they have stopped a process that was not stopped before.
-  bool stop_holders(const fs::LockedHandle& lock, std::span<const fs::ProcessDescriptor> sharers,
-                    fs::StoppedHolders& stopped);
+  // `found` is added to `sharers`, which has the results of the earlier searches.
+  bool stop_holders(const fs::LockedHandle& lock, std::span<const fs::ProcessDescriptor> found,
+                    std::vector<fs::ProcessDescriptor>& sharers, fs::StoppedHolders& stopped);
   bool stop_process(const fs::ProcessDescriptor& holder, Ino file, fs::StoppedHolders& stopped);
-  bool has_barred_ancestor(const fs::ProcessRef& process) const;
+  bool has_barred_ancestor(const fs::ProcessRef& process, const Spared& spared) const;
   void forget_old_answers();
 
   const LostLocks policy_;
@@ -53,8 +60,8 @@ class LockHolders {
   ProcessTable processes_;
   BarredProcesses barred_;
   std::map<fs::Handle, Ino> lost_;  // until they are closed
-  std::set<fs::Handle> spared_;     // those that only descendants of a barred process must not use
-  std::set<int> cleared_;           // threads that had none of them lately
+  std::map<fs::Handle, Spared> spared_;
+  std::set<int> cleared_;  // threads that had none of them lately
   Time next_cleanup_{};
 };
 
