@@ -108,8 +108,11 @@ class Publisher(Worker):
 
     def publish(self, function, source, name):
         if self.random.random() < 0.5:  # after this, the call needs a lock from etcd
-            with contextlib.suppress(OSError):
-                os.listdir(self.directory(self.random.choice(NODES)))
+            other = self.random.choice([node for node in NODES if node != self.node])
+            if self.enter(other):
+                with contextlib.suppress(OSError):
+                    os.listdir(self.directory(other))
+                self.leave(other)
         history = self.may_become(name, self.whole.least)
         self.call(function, source, f"{self.top}/{name}")
         return history
