@@ -42,7 +42,7 @@ MUTATIONS = [
     ("health: the last node to recover is fenced", "src/cluster/health/node_health.cc",
      "std::max(symptom.since, dependency.works_since)", "symptom.since"),
     ("health: a write is repeated without a lease", "src/cluster/health/retrying_device.cc",
-     "repeated ? hooks_.lease_deadline()", "repeated ? Time::max()"),
+     "leased{.not_after = hooks_.lease_deadline()}", "leased{}"),
     ("health: a repeated flush counts as durable", "src/fs/file/device/block_io.cc",
      ": Flush::kWriteAgain;", ": Flush::kDurable;"),
     ("health: a barred node joins at once", "src/cluster/membership_join.cc",

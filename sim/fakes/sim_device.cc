@@ -194,7 +194,7 @@ Result<void> SimDevice::run(std::shared_ptr<Request> request) {
     if (r->blocks > 1) part = disk->runtime_.random_below(r->blocks + 1);
     wait();
     while (shared->path == Path::kQueueing && !gone()) rt::sleep_for(20ms);
-    if (shared->path == Path::kFailing) {
+    if (shared->path == Path::kFailing || r->blocks > r->options.most_blocks) {
       r->fails = true;
       part = 0;
     }

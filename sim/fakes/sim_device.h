@@ -101,6 +101,7 @@ struct SimDeviceOptions {
   // What is in the disk's cache is lost when a flush fails, also the one that the kernel makes for
   // a durable write where the disk has no FUA.
   bool failed_flush_loses = false;
+  std::uint64_t most_blocks = UINT64_MAX;  // a larger request fails
 };
 
 class SimDevice final : public block::Device {

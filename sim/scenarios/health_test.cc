@@ -145,6 +145,50 @@ TEST(Health, CommonOutageOfTheDeviceFencesNobody) {
     });
 }
 
+TEST(Health, ReadOnlyPeerCountsOnlyIfReadsFail) {
+  const auto configure = [](daemon::NodeConfig& node) {
+    node.read_only = node.name == "reader";
+    node.fs.read_only = [on = node.read_only] { return on; };
+  };
+  scenario({.rejoin = true, .operation_limit = 200s, .configure = configure}, [](Cluster& c) {
+    Mount& a = c.mount("a");
+    c.mount("reader");
+    a.device().set_options({.write_errors = 10'000});
+    EXPECT_EQ(SyncedWrite(a, "f", "data").error(), EIO);
+    rt::sleep_for(30s);
+    EXPECT_FALSE(was_ever_fenced(a));
+    a.device().set_path(DevicePath::kFailing);
+    rt::sleep_for(40s);
+    EXPECT_TRUE(was_ever_fenced(a));
+    a.crash();
+  });
+}
+
+TEST(Health, PathThatRefusesLargeRequestsGetsSmallOnes) {
+  with_two_nodes([](Cluster&, Mount& a, Mount& b) {
+    std::string data;
+    while (data.size() < 300'000) data += std::to_string(data.size());
+    for (Mount* node : {&a, &b}) node->device().set_options({.most_blocks = 2});
+    EXPECT_EQ(SyncedWrite(a, "f", data).error(), 0);
+    EXPECT_EQ(a.device().failed_flushes(), 1U);  // only the first attempt was durable
+    EXPECT_TRUE(b.get("f") == data);
+  });
+}
+
+TEST(Health, WriteIsNotRepeatedOnAnotherDisk) {
+  with_two_nodes([](Cluster& c, Mount& a, Mount& b) {
+    c.require(b.unmount(), "unmount");
+    a.device().set_path(DevicePath::kFailing);
+    SyncedWrite write(a, "f", "data");
+    rt::sleep_for(3s);
+    c.disk().flip_bit(0, 8 * 40);
+    c.disk().on_write([](auto&, std::uint64_t block, auto) { ADD_FAILURE() << "wrote " << block; });
+    a.device().set_path(DevicePath::kWorking);
+    rt::sleep_for(20s);
+    a.crash();
+  });
+}
+
 TEST(Health, BadBlockFencesNobodyAndDelaysOnlyItsFirstRead) {
   for (const Reason error : {Reason::kMedia, Reason::kIo})
     with_two_nodes([&](Cluster& c, Mount& a, Mount& b) {

@@ -248,6 +248,17 @@ TEST_F(LateHost, AnUnknownKeyKeepsTheFilesOfAnEarlierEpochLocked) {
   });
 }
 
+TEST_F(LateHost, AnOperatorCanReleaseTheFilesOfAnEarlierEpoch) {
+  play({.reservations = true}, [&] {
+    mark_and_crash();
+    EXPECT_TRUE(disk().execute("0", "sda", {block::ReservationAction::kReplace, 0xabc}));
+    Mount& a = boot("a");
+    rt::sleep_for(100s);
+    EXPECT_TRUE(cluster::HostRecords(a.kv(), "sim").confirm_ended("a", Epoch{1}));
+    EXPECT_LE(seconds_to_read(a), 60);
+  });
+}
+
 TEST_F(LateHost, TheFormerHostOfANameStaysShutOut) {
   play({.reservations = true}, [&] {
     mark_and_crash();

@@ -162,6 +162,10 @@ std::string mount_signature(std::string_view filesystem_uuid) {
 
 Result<void> verify_device(Device& device, const meta::Super& super) {
   if (device.size_bytes() / kBlockBytes < super.device_blocks) return Reason::kWrongDevice;
+  return verify_identity(device, super);
+}
+
+Result<void> verify_identity(Device& device, const meta::Super& super) {
   ETCFS_TRY(const std::string block, read_first_block(device));
   if (identity_hash(block) != super.identity_hash) return Reason::kWrongDevice;
   return {};

@@ -58,5 +58,6 @@ std::string mount_signature(std::string_view filesystem_uuid);
 
 // kWrongDevice: no token, another one, or fewer blocks than `super` says. Blocks.
 Result<void> verify_device(Device& device, const meta::Super& super);
+Result<void> verify_identity(Device& device, const meta::Super& super);  // ignores the size
 
 }  // namespace etcfs::block

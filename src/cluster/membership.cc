@@ -18,11 +18,13 @@ constexpr std::chrono::seconds kLeaseTtl{10};
 }
 
 meta::Beat Membership::Impl::own_beat() const {
-  return {
+  meta::Beat beat{
       epoch,           host.boot_id,    host.machine_id,
       host.device_dev, host.device_ino, proven_from,
       /*ended=*/false, options.host,    std::chrono::ceil<std::chrono::milliseconds>(options.ttl),
       options.features};
+  health.describe(beat);
+  return beat;
 }
 
 bool Membership::Impl::pause(Nanos duration) {
@@ -73,12 +75,10 @@ void Membership::Impl::beat_loop() {
 void Membership::Impl::beat_once() {
   health.publish();
   const bool gives_way = health.gives_way();
-  meta::Beat beat = own_beat();
-  beat.trouble = trouble_name(health.trouble());
   meta::Txn txn;
   txn.compares.push_back(guard->compare());
   if (gives_way) txn.compares.push_back({.op = meta::Compare::Op::kLess, .key = keys.beat(node)});
-  txn.success.emplace_back(meta::PutOp{keys.beat(node), meta::encode(beat), 0});
+  txn.success.emplace_back(meta::PutOp{keys.beat(node), meta::encode(own_beat()), 0});
   txn.failure.emplace_back(guard->read());
   if (health.watch_lags())
     for (auto* branch : {&txn.success, &txn.failure})

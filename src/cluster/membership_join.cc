@@ -17,6 +17,7 @@
 #include <algorithm>
 
 #include "base/log.h"
+#include "cluster/fence_agent.h"
 #include "cluster/fencing/host_records.h"
 #include "cluster/membership_impl.h"
 #include "meta/schema/barred_epoch.h"
@@ -64,8 +65,9 @@ Result<Membership::Joined> Membership::Impl::join(Time limit, Epoch after) {
     // Where there are fence agents the others go first: who joins over a dead namesake elsewhere
     // ends the chance to have that one cut off.
     const Nanos ttl = std::max<Nanos>(options.ttl, s.beat ? s.beat->ttl : 0ms);
-    const Nanos silence = options.fence_agent.empty() || s.rebooted ? ttl : 2 * ttl;
-    if (held && s.rebooted) limit = given_limit + ttl;  // or a long TTL would fail every start
+    const bool preempts = s.rebooted && options.fence_agent == kReservationAgent;  // by itself
+    const Nanos silence = options.fence_agent.empty() || preempts ? ttl : 2 * ttl;
+    if (held && s.rebooted) limit = given_limit + silence;  // or a long TTL would fail every start
     // This mount has waited for the lease of `after`, but not for that of a start that failed.
     const bool settled = gone && (s.beat->epoch == after || requests_expired(s, s.asked - begin));
     // A mount learns of a bar while its kernel still caches under the lease.

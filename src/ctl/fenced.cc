@@ -159,6 +159,10 @@ int fenced(const Context& context, const NodeName& node, const FencedOptions& op
   const auto freed =
       cluster::free_arenas(context.kv, context.keys, node, Epoch{1}, last, context.deadline());
   if (!freed) return context.fail_etcd(freed.error());
+  if (options.earlier) {  // the heartbeat, which otherwise has the proof, belongs to a running node
+    const auto done = cluster::HostRecords(context.kv, context.keys).confirm_ended(node, last);
+    if (!done) return context.fail_etcd(done.error());
+  }
   const std::uint64_t arenas = owned->size();
   json.begin_object().field("name", node).field("freed_arenas", arenas).end();
   if (!context.common.json)

@@ -370,7 +370,9 @@ struct Node::Impl {
         {.ended = [this] { return fenced; },
          .lease_deadline = [this] { return membership->deadline(); },
          .gives_way = [this] { return membership->health().has_lost_device(); },
-         .write_soon = [this] { return !config.fs.read_only() && stamper->stamp_soon(); }});
+         .read_only = config.fs.read_only,
+         .write_soon = [this] { return stamper->stamp_soon(); },
+         .is_same_disk = [this] { return block::verify_identity(registered, super).has_value(); }});
     return {};
   }
 

@@ -17,6 +17,9 @@ void EarlierEpochs::update(Records records) {
     updated_ = next_verification_ = rt::now();
     verification_pause_ = kFirstVerificationPause;
   }
+  for (const Reboot& reboot : records.reboots)
+    if (reboot.confirmed()) membership_.note_writes_ended(reboot.node, reboot.first, reboot.last);
+  std::erase_if(records.reboots, [](const Reboot& reboot) { return reboot.confirmed(); });
   records_ = std::move(records);
 }
 

@@ -146,6 +146,13 @@ std::optional<Reboot> HostRecords::parse_reboot(const meta::KeyValue& record) co
   return reboot;
 }
 
+Result<void> HostRecords::confirm_ended(const NodeName& node, Epoch last) {
+  meta::PutOp put = put_reboot({node, Epoch{}, last});
+  ETCFS_TRY(put.lease, kv_.lease_grant(150s, rt::now() + 10s));
+  ETCFS_CHECK(commit({.success = {put}}));
+  return {};
+}
+
 Result<void> HostRecords::forget_reboot(const Reboot& reboot) {
   ETCFS_CHECK(commit({.success = {meta::DeleteOp{put_reboot(reboot).key, {}}}}));
   return {};

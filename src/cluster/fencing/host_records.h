@@ -25,6 +25,8 @@ using KnownNodes = std::map<NodeName, KnownNode>;
 struct Reboot {
   NodeName node;
   Epoch first, last;
+  // An operator has confirmed instead that the writes of all epochs up to `last` have ended.
+  bool confirmed() const { return first.v == 0; }
 };
 
 // Methods that are not const block, and retry for a few seconds.
@@ -49,6 +51,8 @@ class HostRecords {
 
   meta::PutOp put_reboot(const Reboot& reboot) const;
   std::optional<Reboot> parse_reboot(const meta::KeyValue& record) const;  // any under host/
+  // The record expires after every mounted node has had time to read it.
+  Result<void> confirm_ended(const NodeName& node, Epoch last);
   Result<void> forget_reboot(const Reboot& reboot);
 
   // Runs `task` on one node at a time. The lock expires after 15 s.

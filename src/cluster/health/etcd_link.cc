@@ -39,16 +39,20 @@ Result<meta::RangeReply> EtcdLink::range(const meta::RangeOp& op, Revision at, T
 
 meta::TxnOutcome EtcdLink::txn(const meta::Txn& txn, Time deadline) {
   const Pending pending(*this);
+  const bool cannot_shrink = sends_small_batches();
   meta::TxnOutcome outcome = ForwardingKv::txn(txn, deadline);
   if (outcome.done() || !got_no_reply(outcome.reason)) return outcome;
   unanswered_ = true;
-  if (meta::stored_bytes(txn) > kProbeBytes) small_batches_until_ = rt::now() + kSmallBatchTime;
+  const std::size_t bytes = meta::stored_bytes(txn);
+  stuck_bytes_ = cannot_shrink ? std::max(stuck_bytes_, bytes) : 0;
+  if (bytes > kProbeBytes) small_batches_until_ = rt::now() + kSmallBatchTime;
   return outcome;
 }
 
+bool EtcdLink::sends_small_batches() const { return rt::now() < small_batches_until_; }
+
 std::size_t EtcdLink::batch_bytes() const {
-  const bool small = small_batches_until_ != Time{} && rt::now() < small_batches_until_;
-  return small ? kProbeBytes : ForwardingKv::batch_bytes();
+  return sends_small_batches() ? kProbeBytes : ForwardingKv::batch_bytes();
 }
 
 bool EtcdLink::needs_probe() const {
@@ -58,9 +62,10 @@ bool EtcdLink::needs_probe() const {
 void EtcdLink::probe() {
   const std::string heartbeats = keys_.all("beat");
   meta::Txn read;
-  read.compares.push_back({.target = meta::Compare::Target::kValue,
-                           .key = keys_.super(),
-                           .value = std::string(kProbeBytes, 'x')});
+  read.compares.push_back(
+      {.target = meta::Compare::Target::kValue,
+       .key = keys_.super(),
+       .value = std::string(std::clamp(stuck_bytes_, kProbeBytes, 4 * kProbeBytes), 'x')});
   read.failure.assign(kProbeReads, meta::RangeOp{heartbeats, meta::prefix_end(heartbeats), 2});
   unanswered_ = false;
   const Time sent = rt::now();

@@ -28,12 +28,14 @@ class EtcdLink final : public meta::ForwardingKv, public HealthSensor {
 
  private:
   class Pending;
+  bool sends_small_batches() const;
 
   const meta::Keys& keys_;
   const Nanos ttl_;
   std::multiset<Time> pending_;  // when each was sent
   bool unanswered_ = false;      // since the last probe
   Time small_batches_until_{};
+  std::size_t stuck_bytes_ = 0;  // of a transaction that timed out all the same
   Symptom symptom_;
 };
 

@@ -11,6 +11,7 @@ namespace {
 
 constexpr Nanos kTwoPeerHeartbeats = 1200ms;
 constexpr Nanos kShortestDeviceTrouble = 2s;  // a busy device can take so long for a flush
+constexpr std::size_t kMaxUnwatched = 1000;
 
 void set_trouble_gauges(Trouble trouble) {
   using metrics::Gauge;
@@ -36,7 +37,7 @@ void NodeHealth::start() {
 // A probe of etcd follows a timely reply, so that an outage does not make it fail.
 void NodeHealth::note_reply(Time sent, rt::Group& fibers) {
   if (rt::now() - sent > longest_round_trip(options_.ttl)) return;
-  if (etcd_is_slow()) unwatched_since_ = Time::max();  // the watch needs time to reconnect
+  if (etcd_is_slow()) unwatched_.clear();  // the watch needs time to reconnect
   answered_ = std::max(answered_, sent);
   probe_if_due(etcd_, fibers);
   probe_if_due(device_, fibers);
@@ -54,22 +55,23 @@ void NodeHealth::probe_if_due(Dependency& dependency, rt::Group& fibers) {
 }
 
 void NodeHealth::note_heartbeat(Revision stored) {
-  if (stored > watched_) unwatched_since_ = std::min(unwatched_since_, rt::now());
+  if (stored > watched_ && unwatched_.size() < kMaxUnwatched) unwatched_.emplace(stored, rt::now());
 }
 
 void NodeHealth::note_watched(Revision revision) {
   watched_ = std::max(watched_, revision);
-  unwatched_since_ = Time::max();
+  unwatched_.erase(unwatched_.begin(), unwatched_.upper_bound(watched_));
 }
 
-void NodeHealth::note_peer_heartbeat(std::string_view trouble) {
-  if (trouble == trouble_name(Trouble::kEtcdSlow)) return;  // says nothing about the rest
+void NodeHealth::note_peer_heartbeat(const meta::Beat& beat) {
+  if (beat.trouble == trouble_name(Trouble::kEtcdSlow)) return;  // says nothing about the rest
   const Time now = rt::now();
   for (Dependency* dependency : {&etcd_, &device_}) {
-    if (trouble.starts_with(dependency->prefix)) {
+    if (beat.trouble.starts_with(dependency->prefix)) {
       dependency->probe_requested = true;
       continue;
     }
+    if (beat.writes_untested && dependency->symptom().spares_reads) continue;
     if (dependency->worked_at < now - 2 * peer_window()) dependency->works_since = now;
     dependency->worked_at = now;
   }
@@ -97,8 +99,9 @@ void NodeHealth::publish() {
 bool NodeHealth::etcd_is_slow() const { return answered_ < rt::now() - options_.ttl * 13 / 20; }
 
 Symptom NodeHealth::watch_symptom() const {
-  if (unwatched_since_ > rt::now() - options_.ttl / 2) return {};
-  return {Trouble::kEtcdStalled, unwatched_since_ + options_.ttl / 2};
+  if (unwatched_.empty()) return {};
+  const Time overdue = unwatched_.begin()->second + options_.ttl / 2;
+  return rt::now() < overdue ? Symptom{} : Symptom{Trouble::kEtcdStalled, overdue};
 }
 
 Symptom NodeHealth::etcd_symptom() const {
@@ -115,6 +118,11 @@ Trouble NodeHealth::trouble() const {
   if (device.since <= rt::now() - std::min(kShortestDeviceTrouble, options_.longest_request / 4))
     return device.trouble;
   return etcd_symptom().trouble;
+}
+
+void NodeHealth::describe(meta::Beat& own) const {
+  own.trouble = trouble_name(trouble());
+  own.writes_untested = device_.sensor && !device_.sensor->probes_writes();
 }
 
 bool NodeHealth::shares(std::string_view peer_trouble) const {

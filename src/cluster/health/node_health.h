@@ -6,10 +6,12 @@
 // node that sees one probes the same dependency. Trouble that all nodes share thus fences nobody.
 #pragma once
 
+#include <map>
 #include <string_view>
 
 #include "base/ids.h"
 #include "cluster/health/sensor.h"
+#include "meta/schema/records.h"
 #include "rt/rt.h"
 
 namespace etcfs::cluster {
@@ -30,13 +32,14 @@ class NodeHealth {
   void note_reply(Time sent, rt::Group& fibers);
   void note_heartbeat(Revision stored);
   void note_watched(Revision revision);  // the watch of the heartbeats has come so far
-  void note_peer_heartbeat(std::string_view trouble);
+  void note_peer_heartbeat(const meta::Beat& beat);
   void note_fence_request();
   void publish();  // logs a change, and sets the gauges
 
   // False from the first symptom on, even if it is too young to report.
   bool healthy() const;
   Trouble trouble() const;
+  void describe(meta::Beat& own) const;
   bool shares(std::string_view peer_trouble) const;
   bool watch_lags() const { return static_cast<bool>(watch_symptom()); }
   bool gives_way() const;
@@ -65,7 +68,7 @@ class NodeHealth {
   Dependency etcd_, device_;
   Time answered_ = Time::max();  // when the last request with a timely reply was sent
   Revision watched_;
-  Time unwatched_since_ = Time::max();
+  std::map<Revision, Time> unwatched_;  // own heartbeats, and when they were acknowledged
   Time silent_until_{};
   Trouble published_ = Trouble::kNone;
   bool gave_way_ = false;

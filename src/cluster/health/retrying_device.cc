@@ -1,6 +1,7 @@
 #include "cluster/health/retrying_device.h"
 
 #include <algorithm>
+#include <vector>
 
 #include "base/log.h"
 #include "rt/rt.h"
@@ -16,6 +17,19 @@ constexpr std::size_t kMaxBadRanges = 64;
 
 bool may_be_transient(const Result<void>& result) {
   return !result && result.error() == Reason::kIo;
+}
+
+std::vector<std::span<const std::byte>> slice_pieces(
+    std::span<const std::span<const std::byte>> pieces, std::uint64_t skip, std::uint64_t bytes) {
+  std::vector<std::span<const std::byte>> slice;
+  for (const auto& piece : pieces) {
+    const std::uint64_t from = std::min<std::uint64_t>(skip, piece.size());
+    const std::uint64_t taken = std::min(bytes, piece.size() - from);
+    if (taken > 0) slice.push_back(piece.subspan(from, taken));
+    skip -= from;
+    bytes -= taken;
+  }
+  return slice;
 }
 
 }  // namespace
@@ -52,23 +66,40 @@ Result<void> RetryingDevice::observe(Kind kind, const Attempt& attempt) {
   return result;
 }
 
-template <class Attempt>
-Result<void> RetryingDevice::repeat(Request request, const Attempt& attempt) {
-  Result<void> result = observe(request.kind, [&] { return attempt(/*repeated=*/false); });
-  if (result) return result;
+// `result` is that of the first attempt.
+Result<void> RetryingDevice::repeat(Request request, Result<void> result, const Send& send) {
   const rt::WaitScope wait_scope(rt::WaitCause::kDevice);
   const Time first_failure = rt::now();
+  bool in_blocks = false;
   for (Nanos pause = kFirstRepeatPause;
        may_be_transient(result) && !gives_up(request, first_failure);) {
     do {
       rt::sleep_for(pause);
       if (hooks_.ended()) return Reason::kIo;
-      result = observe(request.kind, [&] { return attempt(/*repeated=*/true); });
+      const bool others_succeed = failures_[request.kind].last_success > first_failure;
+      result = send_again(request, in_blocks, send);
+      // A path may refuse only large requests.
+      in_blocks = !in_blocks && others_succeed;
       pause = std::min(2 * pause, kLongestRepeatPause);
     } while (!result && result.error() == Reason::kTooLate);
   }
   if (!result && result.error() == Reason::kMedia) return Reason::kIo;
   return result;
+}
+
+// A durable write becomes a write and a flush. Otherwise each attempt on a bad block would count as
+// a failed flush, for which all other files are written again.
+Result<void> RetryingDevice::send_again(Request request, bool in_blocks, const Send& send) {
+  const std::uint64_t flushes = failed_flushes();
+  const std::uint64_t step = in_blocks ? kBlockBytes : request.end - request.begin;
+  for (std::uint64_t at = request.begin; at < request.end; at += step)
+    ETCFS_CHECK(observe(request.kind, [&]() -> Result<void> {
+      if (at == request.begin && !hooks_.is_same_disk()) return Reason::kIo;
+      return send(at - request.begin, step);
+    }));
+  if (request.durable) ETCFS_CHECK(observe(kFlush, [&] { return device_.flush(); }));
+  const bool lost = request.kind == kWrite && request.durable && failed_flushes() != flushes;
+  return lost ? Reason::kIo : Result<void>();
 }
 
 bool RetryingDevice::gives_up(Request request, Time first_failure) {
@@ -92,23 +123,30 @@ bool RetryingDevice::gives_up(Request request, Time first_failure) {
 }
 
 Result<void> RetryingDevice::read(std::uint64_t offset, std::span<std::byte> into) {
-  return repeat({kRead, offset, offset + into.size()},
-                [&](bool /*repeated*/) { return device_.read(offset, into); });
+  Result<void> first = observe(kRead, [&] { return device_.read(offset, into); });
+  if (first) return first;
+  return repeat({kRead, offset, offset + into.size()}, first,
+                [&](std::uint64_t skip, std::uint64_t bytes) {
+                  return device_.read(offset + skip, into.subspan(skip, bytes));
+                });
 }
 
 Result<void> RetryingDevice::write(std::uint64_t offset,
                                    std::span<const std::span<const std::byte>> pieces,
                                    const block::WriteOptions& options) {
-  Request request{kWrite, offset, offset};
+  Result<void> first = observe(kWrite, [&] { return device_.write(offset, pieces, options); });
+  if (first) return first;
+  Request request{kWrite, offset, offset, options.durable};
   for (const auto& piece : pieces) request.end += piece.size();
-  return repeat(request, [&](bool repeated) {
-    const Time not_after = repeated ? hooks_.lease_deadline() : options.not_after;
-    return device_.write(offset, pieces, {.not_after = not_after, .durable = options.durable});
+  return repeat(request, first, [&](std::uint64_t skip, std::uint64_t bytes) {
+    const block::WriteOptions leased{.not_after = hooks_.lease_deadline()};
+    return device_.write(offset + skip, slice_pieces(pieces, skip, bytes), leased);
   });
 }
 
 Result<void> RetryingDevice::flush() {
-  return repeat({}, [&](bool /*repeated*/) { return device_.flush(); });
+  Result<void> first = observe(kFlush, [&] { return device_.flush(); });
+  return first ? first : repeat({.kind = kFlush, .durable = true}, first, {});
 }
 
 Result<void> RetryingDevice::discard(std::uint64_t offset, std::uint64_t length) {
@@ -136,6 +174,8 @@ Symptom RetryingDevice::symptom() const {
   for (const Kind kind : {kRead, kWrite, kFlush})
     if (failures_[kind].since < oldest.since && failing_since(kind) < oldest.since)
       oldest = {Trouble::kDeviceFailing, failures_[kind].since};
+  oldest.spares_reads =
+      failures_[kRead].last_success >= oldest.since && failures_[kRead].since == Time::max();
   return oldest;
 }
 
@@ -143,7 +183,8 @@ void RetryingDevice::probe() {
   if (!hooks_.ended || hooks_.ended()) return;
   block::Buffer first = block::Buffer::scratch(kBlockBytes);
   if (!observe(kRead, [&] { return device_.read(0, first.span()); })) return;
-  if (hooks_.write_soon()) (void)observe(kFlush, [&] { return device_.flush(); });
+  if (probes_writes() && hooks_.write_soon())
+    (void)observe(kFlush, [&] { return device_.flush(); });
 }
 
 }  // namespace etcfs::cluster

@@ -20,13 +20,15 @@ namespace etcfs::cluster {
 
 class RetryingDevice final : public block::Device, public HealthSensor {
  public:
-  struct Hooks {                  // none may block
+  struct Hooks {                  // only the last may block
     std::function<bool()> ended;  // the epoch
     std::function<Time()> lease_deadline;
     // The node is about to be fenced. Its requests wait for that, because the next epoch can store
     // data that an error would discard.
     std::function<bool()> gives_way;
-    std::function<bool()> write_soon;  // causes a harmless write; false if the mount is read-only
+    std::function<bool()> read_only;
+    std::function<bool()> write_soon;    // causes a harmless write; false if the node is stopping
+    std::function<bool()> is_same_disk;  // another one may have taken its place during the outage
   };
   struct Limits {
     Nanos ttl{}, longest_request{};
@@ -48,7 +50,8 @@ class RetryingDevice final : public block::Device, public HealthSensor {
   std::size_t requests_in_flight() const override { return device_.requests_in_flight(); }
 
   Symptom symptom() const override;
-  bool needs_probe() const override { return symptom().trouble == Trouble::kDeviceFailing; }
+  bool needs_probe() const override { return static_cast<bool>(symptom()); }
+  bool probes_writes() const override { return hooks_.read_only && !hooks_.read_only(); }
   void probe() override;
 
  private:
@@ -56,15 +59,17 @@ class RetryingDevice final : public block::Device, public HealthSensor {
   struct Request {
     Kind kind = kFlush;
     std::uint64_t begin = 0, end = 0;
+    bool durable = false;
   };
+  using Send = std::function<Result<void>(std::uint64_t skip, std::uint64_t bytes)>;
   struct Failures {  // of one kind
     Time since = Time::max(), last = Time::min();
     Time last_success = Time::min();
   };
   class InFlight;
 
-  template <class Attempt>
-  Result<void> repeat(Request request, const Attempt& attempt);
+  Result<void> repeat(Request request, Result<void> result, const Send& send);
+  Result<void> send_again(Request request, bool in_blocks, const Send& send);
   template <class Attempt>
   Result<void> observe(Kind kind, const Attempt& attempt);
   bool gives_up(Request request, Time first_failure);

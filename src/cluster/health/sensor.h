@@ -38,6 +38,7 @@ constexpr Nanos longest_round_trip(Nanos ttl) { return ttl * 3 / 5; }
 struct Symptom {
   Trouble trouble = Trouble::kNone;
   Time since = Time::max();
+  bool spares_reads = false;
   explicit operator bool() const { return trouble != Trouble::kNone; }
 };
 
@@ -47,6 +48,7 @@ class HealthSensor {
   virtual ~HealthSensor() = default;
   virtual Symptom symptom() const = 0;
   virtual bool needs_probe() const = 0;
+  virtual bool probes_writes() const { return true; }
   // Sends requests whose outcome sets or clears the symptom. Blocks.
   virtual void probe() = 0;
 };

@@ -77,6 +77,9 @@ Result<bool> fence_if_silent(const Context& context, const NodeName& node, Epoch
 Result<void> fence_live_node(const Context& context, const NodeName& node,
                              const meta::Beat& heartbeat) {
   for (const bool barred : {false, true}) {
+    if (barred)
+      context.err << "note: the node does not stop its heartbeats, so etcd will reject them; if "
+                     "this command fails or is interrupted, run it again\n";
     ETCFS_CHECK(rewrite_epoch(context, node, heartbeat.epoch, barred));
     for (const Time limit = rt::now() + ttl_of(context, heartbeat); rt::now() < limit;) {
       ETCFS_TRY(const bool over, fence_if_silent(context, node, heartbeat.epoch));

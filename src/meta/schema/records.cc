@@ -174,6 +174,7 @@ std::string encode(const Beat& v) {
   m.set_ttl_ms(static_cast<std::uint64_t>(v.ttl.count()));
   m.set_features(v.features);
   m.set_trouble(v.trouble);
+  m.set_writes_untested(v.writes_untested);
   return serialize(m);
 }
 Result<Beat> decode_beat(std::string_view bytes) {
@@ -191,7 +192,8 @@ Result<Beat> decode_beat(std::string_view bytes) {
               m.host(),
               std::chrono::milliseconds(std::min<std::uint64_t>(m.ttl_ms(), kMostTtlMs)),
               m.features(),
-              m.trouble()};
+              m.trouble(),
+              m.writes_untested()};
 }
 
 std::string encode(const Live& v) {

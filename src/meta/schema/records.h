@@ -74,6 +74,7 @@ struct Beat {
   std::chrono::milliseconds ttl{0};  // for which the node may go on without another beat
   std::uint64_t features = 0;        // supported by this mount; see features.h
   std::string trouble;               // why the node is unhealthy; empty: it is healthy
+  bool writes_untested = false;      // it would not notice that the device fails writes
 };
 struct Live {
   Epoch epoch;
