@@ -319,6 +319,43 @@ TEST(SickPeer, AStalledBorrowerKeepsOnlyItsDirtyFile) {
     with_service([path](Served& s) { stall_one_file(*s.sender, *s.server, path); });
 }
 
+TEST(SickPeer, AStalledDeletionDoesNotKeepTheDirectory) {
+  scenario({}, [](Cluster& cluster) {
+    Mount &sick = cluster.mount("a"), &other = cluster.mount("b");
+    sick.put("kept", "data");
+    EXPECT_EQ(sick.syncfs(), 0);
+    sick.device().set_path(DevicePath::kQueueing);
+    sick.put("temporary", "data");
+    rt::sleep_for(3s);
+    rt::Group processes(rt::Runtime::current(), "rm");
+    processes.spawn([&] { EXPECT_EQ(sick.unlink("temporary"), 0); });
+    rt::sleep_for(1s);
+    const Time began = rt::now();
+    EXPECT_EQ(other.unlink("kept"), 0);
+    EXPECT_LT((rt::now() - began) / 1ms, 1000);
+    sick.device().set_path(DevicePath::kWorking);
+    processes.wait();
+  });
+}
+
+TEST(SickPeer, AWithdrawnSparseWriteLeavesNoSize) {
+  with_service([](Served& s) {
+    const File file = s.sender->open("sparse", O_WRONLY | O_CREAT);
+    s.server->device().set_error(Reason::kMedia);
+    s.server->device().fail_writes(1000);
+    std::set<std::uint64_t> sizes{0};
+    s.cluster.etcd().set_observer([&](const meta::WatchEvent& event) {
+      if (event.kv.key == s.cluster.keys().inode(file.ino))
+        sizes.insert(meta::decode_inode(event.kv.value)->size);
+    });
+    EXPECT_EQ(s.sender->write(file, 100 * kBlockBytes, "x"), 0);
+    EXPECT_EQ(s.sender->fsync(file), 0);
+    s.cluster.etcd().set_observer({});
+    s.server->device().fail_writes(0);
+    EXPECT_EQ(sizes, (std::set<std::uint64_t>{0, 100 * kBlockBytes + 1}));
+  });
+}
+
 TEST(SickPeer, NoReplyShowsAWithdrawnWrite) {
   with_service([](Served& s) {
     settle(s);

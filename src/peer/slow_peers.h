@@ -22,7 +22,7 @@ class SlowPeers {
       h.counted_until = now;
     }
     if (h.excess >= kMaxExcess && now >= h.avoided_until) {
-      const bool again = now < h.avoided_until + kLongestPause;
+      const bool again = now < h.avoided_until + 2 * h.pause;
       h.pause = again ? std::min(2 * h.pause, kLongestPause) : kFirstPause;
       h.avoided_until = now + h.pause;
     }

@@ -36,6 +36,7 @@ class FileTable {
   std::vector<InodeRef> concerned_by(const cluster::LockRelease& release) const;
   // Whether an operation still pins a deleted file whose lock the release lowers.
   bool has_pinned_deletion(const cluster::LockRelease& release);
+  const std::vector<InodeRef>& pinned_deletions() const { return pinned_deletions_; }
 
   // A grant has added ranges. `complete`: all files of the locked ranges are cached now.
   void extend(bool complete) {

@@ -159,8 +159,8 @@ bool FileIo::withdraw_forwarded(const InodeRef& inode) {
 
 std::uint64_t FileIo::withdrawals() const { return impl_->withdrawals; }
 
-void FileIo::limit_reads(Time deadline, const std::function<void()>& body) {
-  impl_->io.limit_reads(deadline, body);
+void FileIo::limit_reads(Nanos patience, const std::function<void()>& body) {
+  impl_->io.limit_reads(patience, body);
 }
 
 void FileIo::write_allocated(const InodeRef& inode, std::uint64_t offset,

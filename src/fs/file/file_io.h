@@ -105,8 +105,8 @@ class FileIo {
   bool withdraw_forwarded(const InodeRef& inode);
   // How often that has happened. If this has changed, a state seen earlier may never be stored.
   std::uint64_t withdrawals() const;
-  // Runs `body`, whose reads of file data from the device fail with kTimeout at the deadline.
-  void limit_reads(Time deadline, const std::function<void()>& body);
+  // Runs `body`, whose reads of file data from the device fail with kTimeout after that time.
+  void limit_reads(Nanos patience, const std::function<void()>& body);
   // After write() has failed for lack of space: tries the parts of the data that fill no hole.
   void write_allocated(const InodeRef& inode, std::uint64_t offset,
                        std::span<const std::byte> data);

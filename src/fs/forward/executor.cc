@@ -122,7 +122,7 @@ Result<void> Executor::flush(const InodeRef& pinned) {
 template <class Body>
 auto Executor::limit_reads(Body body) -> decltype(body()) {
   decltype(body()) result = Reason::kTimeout;
-  d_.io.limit_reads(rt::now() + kDevicePatience, [&] { result = body(); });
+  d_.io.limit_reads(kDevicePatience, [&] { result = body(); });
   if (!result && result.error() == Reason::kTimeout) d_.services.fail(family_);
   return result;
 }

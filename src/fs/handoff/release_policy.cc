@@ -94,6 +94,9 @@ FileModes ReleasePolicy::files_in_io(const FamilyState& fam) const {
   std::vector<std::uint32_t> indices;
   for (const auto& [index, file] : fam.files.all())
     if (file->pins.any() || d_.io.is_dirty(*file)) indices.push_back(index);
+  for (const InodeRef& file : fam.files.pinned_deletions())
+    if (file->pins.any()) indices.push_back(file->ino.index());
+  std::ranges::sort(indices);
   return ranges_over(indices, kMaxKeptRanges);
 }
 

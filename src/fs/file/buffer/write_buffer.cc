@@ -432,6 +432,7 @@ void WriteBuffer::fail_all_sets(InodeState& inode) {
   std::list<WriteSet>& sets = inode.data->buffered.sets_;
   for (WriteSet& set : sets) {
     set.fail_all();
+    set.most_size = std::min(set.most_size, inode.rec().size);  // not even a hole before the data
     set.write_again = sets.front().write_again;  // only the oldest decides whether this is an error
   }
 }

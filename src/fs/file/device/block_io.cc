@@ -54,13 +54,13 @@ void BlockIo::load_sums(std::vector<meta::SumBlock> blocks) {
       [this, blocks = std::move(blocks)](std::size_t i) { (void)reader().load_sums(blocks[i]); });
 }
 
-void BlockIo::limit_reads(Time deadline, const std::function<void()>& body) {
+void BlockIo::limit_reads(Nanos patience, const std::function<void()>& body) {
   const struct Limit {  // also ends when this fiber is unwound
     BlockIo& io;
     const rt::Fiber* fiber;
-    ~Limit() { io.deadlines_.erase(fiber); }
+    ~Limit() { io.read_limits_.erase(fiber); }
   } limit{*this, rt::Runtime::current().self()};
-  deadlines_[limit.fiber] = deadline;
+  read_limits_[limit.fiber] = patience;
   body();
 }
 
@@ -94,8 +94,9 @@ Result<void> BlockIo::read_until(Time deadline, const std::vector<Read>& reads) 
 }
 
 Result<void> BlockIo::read(Ino file, std::vector<Read> reads) {
-  if (const auto limit = deadlines_.find(rt::Runtime::current().self()); limit != deadlines_.end())
-    return read_until(limit->second, reads);
+  if (const auto limit = read_limits_.find(rt::Runtime::current().self());
+      limit != read_limits_.end())
+    return read_until(rt::now() + limit->second, reads);
   if (reads.size() == 1) return read_request(file, reads[0]);
   const auto result = std::make_shared<Result<void>>();
   const std::size_t count = reads.size();

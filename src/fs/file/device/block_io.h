@@ -43,8 +43,8 @@ class BlockIo {
   const block::ExtentReader& reader() const { return device_.reader(); }
 
   // These functions block.
-  // Runs `body`, whose calls of read() fail with kTimeout at the deadline and report no damage.
-  void limit_reads(Time deadline, const std::function<void()>& body);
+  // Runs `body`, whose calls of read() fail with kTimeout after that time and report no damage.
+  void limit_reads(Nanos patience, const std::function<void()>& body);
   Result<void> read(Ino file, std::vector<Read> reads);  // reports damaged data to the host
   void load_sums(std::vector<meta::SumBlock> blocks);    // as many of them as possible
   // Calls on_data(index, group) for each request as soon as it is read. Skips those that fail.
@@ -67,7 +67,7 @@ class BlockIo {
   LazyGroup& fibers_;
   unsigned consecutive_failures_ = 0, lost_flushes_ = 0;
   std::uint64_t counted_failures_ = 0;
-  std::map<const rt::Fiber*, Time> deadlines_;
+  std::map<const rt::Fiber*, Nanos> read_limits_;
 };
 
 }  // namespace etcfs::fs
