@@ -1,6 +1,7 @@
 // The option relatime.
 #include "daemon/node.h"
 #include "fs/permissions/permissions.h"
+#include "meta/schema/features.h"
 #include "sim/fakes/sim_kv.h"
 #include "sim/scenarios/fixture.h"
 
@@ -42,6 +43,22 @@ TEST(AccessTimes, ReadsCommitNothingByDefault) {
     EXPECT_EQ(a.get("f"), "old");
     open_and_settle(a);
     EXPECT_EQ(a.node().stream().last_appended(), before);
+  });
+}
+
+TEST(AccessTimes, NoneIsStoredWhileOldNodesMayMount) {
+  const auto configure = [](daemon::NodeConfig& config) { config.fs.relatime = true; };
+  scenario({.configure = configure}, [](Cluster& cluster) {
+    const std::string key = cluster.keys().super();
+    meta::Super super = *meta::decode_super(cluster.etcd().range({key}, {})->kvs.at(0).value);
+    super.incompatible_features &= ~meta::kFeaturesAfter03;
+    ASSERT_TRUE(cluster.etcd().txn({.success = {meta::PutOp{key, meta::encode(super)}}}).done());
+    Mount& a = cluster.mount("a");
+    a.put("f", "old");
+    rt::sleep_for(5s);
+    const WallTime before = a.stat("f").atime;
+    open_and_settle(a);
+    EXPECT_EQ(a.stat("f").atime, before);
   });
 }
 

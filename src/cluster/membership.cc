@@ -265,6 +265,12 @@ std::map<NodeName, Epoch> Membership::members() const {
   return out;
 }
 
+bool Membership::awaits_rejoin(Nanos within) const {
+  return std::ranges::any_of(impl_->peers, [&](const auto& peer) {
+    return !is_current(peer.first, peer.second.epoch) && rt::now() - peer.second.seen < within;
+  });
+}
+
 void Membership::on_epoch_raised(std::function<void(const NodeName&, Epoch)> fn) {
   impl_->raised_fns.push_back(std::move(fn));
 }

@@ -97,6 +97,7 @@ class Membership {
   void note_writes_ended(const NodeName& node, Epoch first, Epoch last);
   // Latest known epoch of every node whose beat stands.
   std::map<NodeName, Epoch> members() const;
+  bool awaits_rejoin(Nanos within) const;  // of a fenced node that was last heard so recently
   // fn(node) runs on the runtime thread, must not block, whenever an epoch/ key was seen to rise.
   void on_epoch_raised(std::function<void(const NodeName&, Epoch)> fn);
   // Writes of more epochs of that node are known to have ended. As above.

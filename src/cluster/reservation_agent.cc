@@ -57,9 +57,7 @@ std::optional<NodeName> key_owner(const std::string& fs, const KnownNodes& nodes
 
 // Release 0.3 takes a marked file after the grace period, even if the fence has failed.
 bool needs_bounded_requests(std::string_view fence_agent, std::uint64_t features) {
-  constexpr std::uint64_t kUnknownToThatRelease =
-      meta::kFeatureClusters | meta::kFeatureMapRuns | meta::kFeatureAdoption;
-  return fence_agent != kReservationAgent || (features & kUnknownToThatRelease) == 0;
+  return fence_agent != kReservationAgent || (features & meta::kFeaturesAfter03) == 0;
 }
 
 Result<void> ReservationAgent::check_mount(const NodeName& node,

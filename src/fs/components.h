@@ -223,8 +223,8 @@ struct Components : private FileHost {
   AttributeOps attribute_ops{{coherence, attribute_body, data_body, lease, opens, reply_cache,
                               runner, mount_point, opener, forwarding}};
   XattrOps xattr_ops{{coherence, attribute_body, reply_cache, runner, mount_point, forwarding}};
-  AccessTimes access_times{
-      {coherence, d.locks, lifecycle, cache, limits, opens, runner, writer, routes, options}};
+  AccessTimes access_times{{coherence, d.locks, d.membership, d.space, lifecycle, cache, limits,
+                            opens, runner, writer, routes, options}};
 
   // data/
   Mover mover{{d.keys, d.guard, d.stream, d.membership, d.space, io, lifecycle, lease, reader,

@@ -93,24 +93,6 @@ std::optional<SystemCall> await_system_call(std::int32_t tid) {
   return fields ? std::optional(call) : std::nullopt;
 }
 
-std::int32_t process_of(std::int32_t tid) {
-  std::int32_t pid = 0;
-  status_field(read_proc(tid, "status"), "Tgid") >> pid;
-  return pid;
-}
-
-std::string command_name(std::int32_t pid) {
-  std::string name = read_proc(pid, "comm");
-  if (name.ends_with('\n')) name.pop_back();
-  return name;
-}
-
-std::string descriptor_path(std::int32_t pid, int descriptor) {
-  std::error_code ignored;
-  return std::filesystem::read_symlink(
-      "/proc/" + std::to_string(pid) + "/fd/" + std::to_string(descriptor), ignored);
-}
-
 std::optional<fs::Credentials> read_credentials(std::int32_t tid, std::uint32_t uid) {
   const std::string status = read_proc(tid, "status");
   std::uint32_t skipped = 0;

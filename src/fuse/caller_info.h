@@ -16,11 +16,6 @@ namespace etcfs::fuse {
 bool is_dying(std::int32_t tid);
 // True if the thread is past the point of no return in exit(2) or in its death by a signal.
 bool is_exiting(std::int32_t tid);
-// The thread's process, or 0. The process's command name.
-std::int32_t process_of(std::int32_t tid);
-std::string command_name(std::int32_t pid);
-// As the process would name it. This sends no request to the file's filesystem.
-std::string descriptor_path(std::int32_t pid, int descriptor);
 
 struct SystemCall {
   long number = 0;

@@ -5,6 +5,7 @@
 
 #include "base/log.h"
 #include "fs/permissions/permissions.h"
+#include "meta/schema/features.h"
 #include "rt/pacer.h"
 
 namespace etcfs::fs {
@@ -18,6 +19,12 @@ constexpr Nanos kAtimeRetry = 1s, kMaxAtimeDelay = 600s;
 
 void AccessTimes::note(Ino ino, int open_flags, bool opens) {
   if ((open_flags & O_ACCMODE) == O_WRONLY || (open_flags & O_NOATIME)) return;
+  // A fenced node of release 0.3 would take a new access time for a conflict, and discard its data.
+  if ((d_.space.features() & meta::kFeaturesAfter03) == 0) {
+    if (!std::exchange(upgrade_logged_, true))
+      ETCFS_LOG_WARN("the option relatime has no effect until you run etcfsctl upgrade");
+    return;
+  }
   const WallTime now = wall_now();
   const InodeRef file = d_.cache.find_file(ino);  // null after a forwarded request
   if (file && !is_due(*file, now)) return;
@@ -43,12 +50,13 @@ bool AccessTimes::is_due(const InodeState& file, WallTime read_at) const {
          rec.atime.sec <= read_at.sec - kRelatimeSeconds;
 }
 
-// Whether the update would take a lock away from nodes that are working with it.
+// Whether the update would take a lock away from nodes that are working with it, or the proof
+// with which a fenced node gets its advisory locks back.
 bool AccessTimes::would_disturb(Ino ino) const {
   const Family family = ino.family();
   return d_.cache.file_lock(ino) != LockMode::kExclusive &&
          (d_.locks.contended(family) || d_.routes.find(family) ||
-          d_.cache.forwarding().is_served(family));
+          d_.cache.forwarding().is_served(family) || d_.membership.awaits_rejoin(kMaxAtimeDelay));
 }
 
 void AccessTimes::store_noted() {

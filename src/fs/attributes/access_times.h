@@ -8,6 +8,7 @@
 
 #include <map>
 
+#include "block/space.h"
 #include "fs/forward/routes.h"
 #include "fs/kernel/coherence.h"
 #include "fs/options.h"
@@ -22,6 +23,8 @@ class AccessTimes {
   struct Deps {
     KernelCoherence& kernel;
     const cluster::LockService& locks;
+    const cluster::Membership& membership;
+    const block::Space& space;
     Lifecycle& lifecycle;
     MetadataCache& cache;
     const StoreLimits& limits;
@@ -59,7 +62,7 @@ class AccessTimes {
   const Deps d_;
   std::map<Ino, Read> noted_, deferred_;
   bool storing_ = false, retrying_ = false;  // their fibers run
-  bool overflow_logged_ = false;
+  bool overflow_logged_ = false, upgrade_logged_ = false;
 };
 
 }  // namespace etcfs::fs

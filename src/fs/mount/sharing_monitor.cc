@@ -33,9 +33,11 @@ void SharingMonitor::run() {
   while ((!watched_.empty() || published_) && d_.lifecycle.sleep_for(kSampleDelay)) {
     if (rt::now() < sampled + (changed_ ? kMinSamplePause : kMaxSamplePause)) continue;
     changed_ = false;
+    const Time began = rt::now();
     const Uses uses = sample();
+    const Nanos cost = rt::now() - began;  // the kernel stalls all lock calls for a sample
     if (!uses.empty() || published_) (void)compare(uses);  // the next sample tries again
-    sampled = rt::now();
+    sampled = rt::now() + std::min<Nanos>(50 * cost, 60s);
   }
   running_ = false;
 }

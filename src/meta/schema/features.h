@@ -31,6 +31,10 @@ inline constexpr std::uint64_t kKnownFeatures =
     kFeatureReplication | kFeatureVolumeChanges | kFeatureRetention | kFeatureOwnerQuota |
     kFeatureChecksums | kFeatureClusters | kFeatureMapRuns | kFeatureAdoption;
 
+// Any of these keeps nodes of release 0.3 out.
+inline constexpr std::uint64_t kFeaturesAfter03 =
+    kFeatureClusters | kFeatureMapRuns | kFeatureAdoption;
+
 inline std::vector<std::string_view> feature_names(std::uint64_t bits) {
   std::vector<std::string_view> names;
   if (bits & kFeatureAcl) names.emplace_back("acl");
