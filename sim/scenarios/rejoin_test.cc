@@ -778,6 +778,22 @@ TEST(Rejoin, AHolderThatCannotWorkGivesUpItsLock) {
   }
 }
 
+TEST(Rejoin, AHolderThatIsNeverStoppedKeepsItsLock) {
+  const auto configure = [](daemon::NodeConfig& config) { config.fs.stop_lock_holders = false; };
+  scenario({.rejoin = true, .configure = configure}, [](Cluster& cluster) {
+    Pair p(cluster);
+    p.add_files({"log"});
+    const Pid primary = p.fork();
+    p.lock_as(primary, "d/lock");
+    rt::sleep_for(1s);
+    p.cut();
+    p.write_as(primary, "e/log");
+    p.b.put("e/log", "by b");
+    p.heal();
+    EXPECT_TRUE(p.b_is_locked_out());
+  });
+}
+
 TEST(Rejoin, AFailedDescriptorCountsAtTheNextRejoinOnly) {
   with_pair([](Pair& p) {
     p.add_files({"early", "late"});

@@ -26,6 +26,7 @@ bool HolderStopper::run(const StopHolders& stop) {
     for (const auto& [ino, lock] : useless) d_.advisory.drop_owner(ino, lock.kind, lock.owner);
     if (!useless.empty() && d_.advisory.local().count() == before) return all_found;  // a shutdown
 
+    if (!d_.stop_lock_holders) break;  // the holder would go on beside its standby
     useless = find_useless_locks();
     if (useless.empty()) break;
     for (const LockedHandle& lock : d_.opens.handles_of(useless, d_.advisory.local().origins())) {
