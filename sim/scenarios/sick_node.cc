@@ -119,11 +119,16 @@ class SickNode {
   ~SickNode() { processes_.kill(); }
 
   void run() {
+    const Sickness sickness = draw_sickness();
+    // A commit that was lost just before the recovery has to time out first.
+    const Nanos limit = kLongestHealthyCall + (sickness.on_all_nodes ? 8s : 0s);
+    for (Mount* node : nodes_)
+      if (node != sick_) node->set_operation_limit(limit);
     cluster_.require(sick_->mkdir("shared"), "mkdir");
     for (Mount* node : nodes_) cluster_.require(node->mkdir(node->host().name()), "mkdir");
     for (Mount* node : nodes_) start_programs(*node, node->host().name());
     rt::sleep_for(draw_between(1s, 3s));
-    suffer(draw_sickness());
+    suffer(sickness);
     running_ = false;
     processes_.wait();
     for (PrivateTree& tree : trees_) tree.verify(*nodes_[random_below(nodes_.size())]);
@@ -173,7 +178,6 @@ class SickNode {
   }
 
   void start_programs(Mount& node, const std::string& own) {
-    if (&node != sick_) node.set_operation_limit(kLongestHealthyCall);
     cluster_.require(node.mkdir(own + "/top"), "mkdir");
     if (&node != sick_) {
       PrivateTree& tree = trees_.emplace_back(cluster_, node, own + "/top");
