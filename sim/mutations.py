@@ -793,7 +793,7 @@ LATE_HOST_MUTATIONS = [
      "may_queue && false ?", "AQueuedWrite"),
     ("pr: earlier epochs are not verified", "src/cluster/reservation_agent.cc",
      "if (doubt({node, epoch}, *state, *nodes).empty())", "", "AnUnknownKey"),
-    ("pr: a name's former host is forgotten", JOIN, "options.fence_agent == kReservationAgent", "false",
+    ("pr: a name's former host is forgotten", JOIN, "(options.fence_agent == kReservationAgent)", "(false)",
      "TheFormerHost"),
 ]
 add_directed(LATE_HOST_MUTATIONS, "scenario_test LateHost")

@@ -170,7 +170,9 @@ TEST(Health, PathThatRefusesLargeRequestsGetsSmallOnes) {
     while (data.size() < 300'000) data += std::to_string(data.size());
     for (Mount* node : {&a, &b}) node->device().set_options({.most_blocks = 2});
     EXPECT_EQ(SyncedWrite(a, "f", data).error(), 0);
-    EXPECT_EQ(a.device().failed_flushes(), 1U);  // only the first attempt was durable
+    const std::uint64_t before = a.device().failed_flushes();
+    EXPECT_EQ(SyncedWrite(a, "one-request", data.substr(0, 3 * kBlockBytes)).error(), 0);
+    EXPECT_EQ(a.device().failed_flushes(), before + 1);  // only the first attempt was durable
     EXPECT_TRUE(b.get("f") == data);
   });
 }

@@ -50,7 +50,7 @@ TEST_F(Check, AnEpochThatDoesNotDecodeIsOneFinding) {
 }
 TEST_F(Check, EpochsAndSequencesThatNoTransactionWouldMatch) {
   t.kvs[k.epoch("a")] = t.kvs[k.seq("a")] = "";
-  t.kvs[k.epoch("b")] += "\x10\x01";  // an unknown field
+  t.kvs[k.epoch("b")] += "\x18\x01";  // an unknown field
   t.kvs[k.seq("b")] += "\x10\x01";
   expect({with("record-corrupt", k.epoch("a")), with("record-corrupt", k.epoch("b")),
           with("record-corrupt", k.seq("a")), with("record-corrupt", k.seq("b"))});

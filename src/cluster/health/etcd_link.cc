@@ -70,10 +70,12 @@ void EtcdLink::probe() {
   unanswered_ = false;
   const Time sent = rt::now();
   const meta::TxnOutcome outcome = ForwardingKv::txn(read, sent + longest_round_trip(ttl_));
-  if (outcome.done() || !got_no_reply(outcome.reason))
+  if (outcome.done() || !got_no_reply(outcome.reason)) {
     symptom_ = {};
-  else
+    probe_answered_ = rt::now();
+  } else if (sent >= probe_answered_) {
     symptom_ = {Trouble::kEtcdStalled, std::min(symptom_.since, sent)};
+  }
 }
 
 }  // namespace etcfs::cluster

@@ -34,7 +34,7 @@ class EtcdLink final : public meta::ForwardingKv, public HealthSensor {
   const Nanos ttl_;
   std::multiset<Time> pending_;  // when each was sent
   bool unanswered_ = false;      // since the last probe
-  Time small_batches_until_{};
+  Time small_batches_until_{}, probe_answered_{};
   std::size_t stuck_bytes_ = 0;  // of a transaction that timed out all the same
   Symptom symptom_;
 };

@@ -12,6 +12,7 @@ namespace {
 constexpr Nanos kTwoPeerHeartbeats = 1200ms;
 constexpr Nanos kShortestDeviceTrouble = 2s;  // a busy device can take so long for a flush
 constexpr std::size_t kMaxUnwatched = 1000;
+constexpr unsigned kMaxEtcdProbes = 4;  // so that a few lost messages fence nobody
 
 void set_trouble_gauges(Trouble trouble) {
   using metrics::Gauge;
@@ -39,18 +40,18 @@ void NodeHealth::note_reply(Time sent, rt::Group& fibers) {
   if (rt::now() - sent > longest_round_trip(options_.ttl)) return;
   if (etcd_is_slow()) unwatched_.clear();  // the watch needs time to reconnect
   answered_ = std::max(answered_, sent);
-  probe_if_due(etcd_, fibers);
-  probe_if_due(device_, fibers);
+  probe_if_due(etcd_, etcd_.symptom() ? kMaxEtcdProbes : 1, fibers);
+  probe_if_due(device_, 1, fibers);
 }
 
-void NodeHealth::probe_if_due(Dependency& dependency, rt::Group& fibers) {
-  if (!dependency.sensor || dependency.probing) return;
+void NodeHealth::probe_if_due(Dependency& dependency, unsigned most, rt::Group& fibers) {
+  if (!dependency.sensor || dependency.probes >= most) return;
   if (!std::exchange(dependency.probe_requested, false) && !dependency.sensor->needs_probe())
     return;
-  dependency.probing = true;
+  ++dependency.probes;
   fibers.spawn([&dependency] {
     dependency.sensor->probe();
-    dependency.probing = false;
+    --dependency.probes;
   });
 }
 

@@ -54,7 +54,8 @@ class NodeHealth {
     std::string_view prefix;  // of the names of its troubles
     // The last unbroken period with heartbeats of peers for which it works.
     Time works_since{}, worked_at = Time::min();
-    bool probe_requested = false, probing = false;
+    bool probe_requested = false;
+    unsigned probes = 0;  // in flight
   };
 
   bool etcd_is_slow() const;
@@ -62,7 +63,7 @@ class NodeHealth {
   Symptom etcd_symptom() const;
   Nanos peer_window() const;
   bool suffers_alone(const Dependency& dependency, Symptom symptom, Nanos duration) const;
-  static void probe_if_due(Dependency& dependency, rt::Group& fibers);
+  static void probe_if_due(Dependency& dependency, unsigned most, rt::Group& fibers);
 
   const Options options_;
   Dependency etcd_, device_;

@@ -220,11 +220,11 @@ class Lifecycle : public ::testing::Test {
     return start(node, config).await_phase(Phase::kServing);
   }
   // Starts many nodes, and cuts each off at another stage of its start.
-  std::vector<Host*> partition_during_start() {
+  std::vector<Host*> partition_during_start(Nanos late_spacing = 4ms) {
     std::vector<Host*> starting;
     do {
       starting.push_back(&start(fmt::format("n{}", hosts_.size())));
-      rt::sleep_for(4ms);
+      rt::sleep_for(starting.size() < 12 ? late_spacing : 4ms);
     } while (starting.front()->state.phase() != Phase::kServing);
     EXPECT_GT(starting.size(), 5U);
     for (Host* host : starting) host->client.set_partitioned(true);
@@ -233,7 +233,7 @@ class Lifecycle : public ::testing::Test {
   // Returns the nodes whose first attempt failed after the join. etcd is reachable again, but they
   // wait for their device.
   std::vector<Host*> interrupt_after_join() {
-    std::vector<Host*> hosts = partition_during_start();
+    std::vector<Host*> hosts = partition_during_start(1ms);  // the stage that fails is short
     for (Host* host : hosts) host->device_access = Reason::kIo;
     rt::sleep_for(12s);
     for (Host* host : hosts) host->client.set_partitioned(false);
