@@ -298,6 +298,9 @@ class Ends(testbed.Case):
         os.fsync(kept)
         locked = os.open(point / "f", os.O_RDWR)
         fcntl.flock(locked, fcntl.LOCK_EX)
+        # Another process keeps the lock, because a holder that loses changes is killed.
+        holder = self.enterContext(subprocess.Popen(["cat"], stdin=subprocess.PIPE, pass_fds=[locked]))
+        os.close(locked)
         lost = os.open(point / "lost", os.O_RDWR | os.O_CREAT)
         os.write(lost, b"old")
         os.fsync(lost)
@@ -317,7 +320,8 @@ class Ends(testbed.Case):
         self.assertEqual(b"y", os.pread(kept, 10, 0))
         with open(self.b / "f") as other, self.assertRaises(BlockingIOError):
             fcntl.flock(other, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        os.close(locked)
+        holder.communicate()
+        self.assertEqual(0, holder.returncode)
         with self.assertRaises(OSError) as caught:
             os.fsync(lost)
         self.assertEqual(errno.EIO, caught.exception.errno)

@@ -240,7 +240,7 @@ void check_filesystem(const Context& context, const std::string& device, Checks&
           {"suspended-node", kWarning, node.name + " has its etcd lease but sends no heartbeats",
            "Check etcd's alarms and the node's log. Do not stop it: it may hold unsynced data."});
   for (const NodeInfo& node : overview->nodes)
-    if (node.live && !node.trouble().empty())
+    if (!node.trouble().empty())
       checks.push_back({"unhealthy-node", kWarning, node.name + " is unhealthy: " + node.trouble(),
                         "See docs/runbooks/unhealthy-node.md."});
   for (const NodeInfo& node : overview->nodes)
