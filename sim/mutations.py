@@ -38,7 +38,7 @@ MUTATIONS = [
     ("health: a slow node keeps sending heartbeats", "src/cluster/health/node_health.cc",
      "answered_ < rt::now() - options_.ttl ||", ""),
     ("health: an idle node does not probe", "src/cluster/health/node_health.cc",
-     "dependency->probe_requested = true;", ""),
+     "probe_requested = true;", "probe_requested = false;"),
     ("health: the last node to recover is fenced", "src/cluster/health/node_health.cc",
      "std::max(symptom.since, dependency.works_since)", "symptom.since"),
     ("health: a write is repeated without a lease", "src/cluster/health/retrying_device.cc",

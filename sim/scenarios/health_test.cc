@@ -1,6 +1,7 @@
 // A node serves or gives way, and an outage of the device is a pause.
 #include <sstream>
 
+#include "cluster/health/node_health.h"
 #include "ctl/verb.h"
 #include "daemon/node.h"
 #include "meta/schema/barred_epoch.h"
@@ -63,6 +64,24 @@ TEST(Health, NodeWithABadLinkIsFencedWithinThreeTtls) {
       EXPECT_EQ(b.readlink("large").size(), 3000U);
       EXPECT_FALSE(was_ever_fenced(b));
     });
+}
+
+// Each new TCP connection carries a heartbeat, and stalls before any news of the peers arrives.
+TEST(Health, StalledNodeGivesWayWithoutNewsOfItsPeers) {
+  scenario({}, [](Cluster&) {
+    rt::Group probes(rt::Runtime::current(), "probes");
+    cluster::NodeHealth health({.ttl = 3s, .longest_request = 30s});
+    health.start();
+    health.note_peer_heartbeat("b", {});
+    health.note_heartbeat(Revision{5});
+    for (int second = 1; second <= 8; second++) {
+      rt::sleep_for(1s);
+      health.note_reply(rt::now(), probes);
+      EXPECT_EQ(health.gives_way(), second >= 5) << second;
+    }
+    health.note_peer_heartbeat("b", {.trouble = "etcd-stalled"});
+    EXPECT_FALSE(health.gives_way());
+  });
 }
 
 TEST(Health, CommonTroubleWithEtcdFencesNobody) {

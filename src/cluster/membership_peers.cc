@@ -111,7 +111,7 @@ void Membership::Impl::apply_beat(const meta::KeyValue& seen, bool deleted) {
                    field("key", seen.key));
     return;
   }
-  if (known != peers.end() && !beat->ended) health.note_peer_heartbeat(*beat);
+  if (known != peers.end() && !beat->ended) health.note_peer_heartbeat(*name, *beat);
   peers[*name] = {beat->epoch, seen.mod_revision, rt::now(), beat->ttl, beat->trouble};
   note_ended(*name, *beat);
 }

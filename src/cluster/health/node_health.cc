@@ -9,7 +9,6 @@
 namespace etcfs::cluster {
 namespace {
 
-constexpr Nanos kTwoPeerHeartbeats = 1200ms;
 constexpr Nanos kShortestDeviceTrouble = 2s;  // a busy device can take so long for a flush
 constexpr std::size_t kMaxUnwatched = 1000;
 constexpr unsigned kMaxEtcdProbes = 4;  // so that a few lost messages fence nobody
@@ -64,17 +63,18 @@ void NodeHealth::note_watched(Revision revision) {
   unwatched_.erase(unwatched_.begin(), unwatched_.upper_bound(watched_));
 }
 
-void NodeHealth::note_peer_heartbeat(const meta::Beat& beat) {
-  if (beat.trouble == trouble_name(Trouble::kEtcdSlow)) return;  // says nothing about the rest
-  const Time now = rt::now();
+void NodeHealth::note_peer_heartbeat(const NodeName& peer, const meta::Beat& beat) {
   for (Dependency* dependency : {&etcd_, &device_}) {
-    if (beat.trouble.starts_with(dependency->prefix)) {
-      dependency->probe_requested = true;
+    const bool troubled = beat.trouble.starts_with(dependency->prefix);
+    const bool slow = beat.trouble == trouble_name(Trouble::kEtcdSlow);
+    if (slow && !troubled) continue;  // that name hides any trouble with the device
+    if (troubled && !slow) dependency->probe_requested = true;
+    if (troubled || (beat.writes_untested && dependency->symptom().spares_reads)) {
+      dependency->works_for.erase(peer);
       continue;
     }
-    if (beat.writes_untested && dependency->symptom().spares_reads) continue;
-    if (dependency->worked_at < now - 2 * peer_window()) dependency->works_since = now;
-    dependency->worked_at = now;
+    if (!works_for_a_peer(*dependency)) dependency->works_since = rt::now();
+    dependency->works_for[peer] = rt::now();
   }
 }
 
@@ -131,13 +131,19 @@ bool NodeHealth::shares(std::string_view peer_trouble) const {
          (peer_trouble.starts_with(device_.prefix) && device_.symptom());
 }
 
-Nanos NodeHealth::peer_window() const { return std::max(options_.ttl / 2, kTwoPeerHeartbeats); }
+// A bad link also delays the peers' heartbeats, so the last one counts for as long as a fence
+// takes.
+bool NodeHealth::works_for_a_peer(const Dependency& dependency) const {
+  const Time oldest = rt::now() - 3 * options_.ttl;
+  return std::ranges::any_of(dependency.works_for,
+                             [&](auto& peer) { return peer.second >= oldest; });
+}
 
 // After a common outage, each node has the whole duration to follow the first that recovers.
 bool NodeHealth::suffers_alone(const Dependency& dependency, Symptom symptom,
                                Nanos duration) const {
   const Time now = rt::now();
-  return dependency.worked_at >= now - peer_window() &&
+  return works_for_a_peer(dependency) &&
          std::max(symptom.since, dependency.works_since) <= now - duration;
 }
 

@@ -32,7 +32,7 @@ class NodeHealth {
   void note_reply(Time sent, rt::Group& fibers);
   void note_heartbeat(Revision stored);
   void note_watched(Revision revision);  // the watch of the heartbeats has come so far
-  void note_peer_heartbeat(const meta::Beat& beat);
+  void note_peer_heartbeat(const NodeName& peer, const meta::Beat& beat);
   void note_fence_request();
   void publish();  // logs a change, and sets the gauges
 
@@ -51,9 +51,9 @@ class NodeHealth {
     Symptom symptom() const { return sensor ? sensor->symptom() : Symptom{}; }
 
     HealthSensor* sensor = nullptr;
-    std::string_view prefix;  // of the names of its troubles
-    // The last unbroken period with heartbeats of peers for which it works.
-    Time works_since{}, worked_at = Time::min();
+    std::string_view prefix;             // of the names of its troubles
+    std::map<NodeName, Time> works_for;  // peers, and when their last heartbeat arrived
+    Time works_since{};                  // for at least one of them
     bool probe_requested = false;
     unsigned probes = 0;  // in flight
   };
@@ -61,7 +61,7 @@ class NodeHealth {
   bool etcd_is_slow() const;
   Symptom watch_symptom() const;
   Symptom etcd_symptom() const;
-  Nanos peer_window() const;
+  bool works_for_a_peer(const Dependency& dependency) const;
   bool suffers_alone(const Dependency& dependency, Symptom symptom, Nanos duration) const;
   static void probe_if_due(Dependency& dependency, unsigned most, rt::Group& fibers);
 
