@@ -93,6 +93,7 @@ World::World(rt::Runtime& runtime, const SimOptions& options)
   super_.created = runtime_.wall_now();
   if (options_.seed % 5 != 1) super_.incompatible_features |= meta::kFeatureExtentRanges;
   if (options_.seed % 5 > 1) super_.incompatible_features |= meta::kFeatureChecksums;
+  if (options_.seed % 5 > 2) super_.incompatible_features |= meta::kFeatureXxh3;
   if (options_.seed % 6 != 5 || forwards(options_))
     super_.incompatible_features |= meta::kFeaturePeerChannel;
   fence_agents_ = below(2) == 0 || options_.lying_agents;

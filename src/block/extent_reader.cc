@@ -11,10 +11,10 @@ namespace etcfs::block {
 namespace {
 
 // How many leading blocks match their sums.
-std::uint64_t matching_blocks(std::span<const std::uint32_t> sums,
+std::uint64_t matching_blocks(meta::SumKind kind, std::span<const std::uint32_t> sums,
                               std::span<const std::byte> data) {
   std::uint64_t good = 0;
-  while (good < sums.size() && block_crc(&data[good << kBlockShift]) == sums[good]) ++good;
+  while (good < sums.size() && block_sum(kind, &data[good << kBlockShift]) == sums[good]) ++good;
   return good;
 }
 
@@ -106,7 +106,7 @@ Result<void> ExtentReader::verify(const meta::Extent& extent, std::span<std::byt
     const Result<void> loaded = load_sums(extent.sums.block());
     if (!loaded && loaded.error() != Reason::kChecksum) return loaded;
   }
-  if (matching_blocks(known_sums(extent), data) == extent.blocks) return {};
+  if (matching_blocks(extent.sums.kind(), known_sums(extent), data) == extent.blocks) return {};
   return verify_again(extent, data);
 }
 
@@ -121,7 +121,7 @@ Result<void> ExtentReader::verify_again(const meta::Extent& extent,
     ETCFS_TRY(intact, read_sum_table(extent.sums.block(), *table));
     sums = std::span(*table).subspan(extent.sums.slot(), extent.blocks);
   }
-  const std::uint64_t good = matching_blocks(sums, data);
+  const std::uint64_t good = matching_blocks(extent.sums.kind(), sums, data);
   if (good == extent.blocks) return {};
   std::string message =
       fmt::format("checksum mismatch at file offset {} (device block {})",

@@ -61,7 +61,7 @@ TEST(SumTable, HasStandardCrc32cValuesThatDependOnTheWholeTable) {
     expected ^= static_cast<std::uint32_t>(bytes[i]);
     for (int bit = 0; bit < 8; ++bit) expected = expected >> 1 ^ (expected & 1 ? 0x82f63b78 : 0);
   }
-  EXPECT_EQ(block_crc(bytes.data()), ~expected);
+  EXPECT_EQ(block_sum(meta::SumKind::kCrc32c, bytes.data()), ~expected);
 
   const SumTable table{1, 2, 3};
   SumTable read{};

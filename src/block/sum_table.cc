@@ -1,6 +1,10 @@
 #include "block/sum_table.h"
 
 #include <isa-l/crc.h>
+#include <xxhash.h>
+#if defined(__x86_64__) && __has_include(<xxh_x86dispatch.h>)
+#include <xxh_x86dispatch.h>  // makes XXH3 use the CPU's widest vectors
+#endif
 
 #include <bit>
 #include <cstring>
@@ -8,16 +12,23 @@
 #include "base/units.h"
 
 namespace etcfs::block {
+namespace {
 
 static_assert(sizeof(SumTable) == kBlockBytes && std::endian::native == std::endian::little);
 
 // ISA-L leaves both inversions to its caller, and does not write to the buffer.
 std::uint32_t block_crc(const std::byte* block) {
-  // It reads three parts of the block at once, which defeats the CPU's own prefetcher. This loop
-  // doubles the speed for data that is not in the cache.
-  for (std::size_t at = 0; at < kBlockBytes; at += 64) __builtin_prefetch(block + at);
   return ~crc32_iscsi(reinterpret_cast<unsigned char*>(const_cast<std::byte*>(block)), kBlockBytes,
                       ~0U);
+}
+
+}  // namespace
+
+std::uint32_t block_sum(meta::SumKind kind, const std::byte* block) {
+  // The CPU's own prefetcher stops at each page, and does not follow ISA-L's three streams.
+  for (std::size_t at = 0; at < kBlockBytes; at += 64) __builtin_prefetch(block + at);
+  if (kind == meta::SumKind::kCrc32c) return block_crc(block);
+  return static_cast<std::uint32_t>(XXH3_64bits(block, kBlockBytes));
 }
 
 std::uint32_t encode_sum_table(const SumTable& table, std::byte* block) {

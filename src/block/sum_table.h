@@ -12,7 +12,7 @@
 
 namespace etcfs::block {
 
-std::uint32_t block_crc(const std::byte* block);  // the CRC32C of kBlockBytes
+std::uint32_t block_sum(meta::SumKind kind, const std::byte* block);  // of kBlockBytes
 
 using SumTable = std::array<std::uint32_t, meta::kSumSlots>;
 

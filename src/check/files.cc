@@ -21,6 +21,9 @@ class Files {
                          meta::kFeatureChecksums) != 0)
       report(Code::kFeatureMissing, keys_.super(),
              "extents with sums need the feature 'checksums'");
+    if (image_.super &&
+        (image_.features_used & ~image_.super->incompatible_features & meta::kFeatureXxh3) != 0)
+      report(Code::kFeatureMissing, keys_.super(), "XXH3 sums need the feature 'xxh3'");
     for (const auto& [ino, inode] : image_.inodes)
       if (!inode.extents.empty() || inode.external_extents) check_file(ino, inode);
     for (const auto& [ino, chunks] : image_.external) {

@@ -47,6 +47,8 @@ bool add_single(Image& image, const meta::KeyValue& kv) {
 void note_features(Image& image, const std::vector<meta::Extent>& extents) {
   if (!std::ranges::all_of(extents, &meta::Checksums::empty, &meta::Extent::sums))
     image.features_used |= meta::kFeatureChecksums;
+  for (const meta::Extent& e : extents)
+    if (e.sums.kind() == meta::SumKind::kXxh3) image.features_used |= meta::kFeatureXxh3;
   if (std::ranges::none_of(extents, &meta::Extent::borrowed)) return;
   image.has_borrowed_extents = true;
   image.features_used |= meta::kFeatureVolumes;

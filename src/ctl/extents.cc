@@ -61,21 +61,26 @@ const char* state_of(const meta::Extent& extent) {
 
 struct Run {
   meta::Extent extent;  // without its sums
-  bool checksums = false;
+  std::string algorithm;  // empty if it has none
 };
+
+std::string algorithm_of(const meta::Extent& extent) {
+  if (extent.sums.empty() || extent.unwritten()) return "";
+  return extent.sums.kind() == meta::SumKind::kXxh3 ? "xxh3" : "crc32c";
+}
 
 // Joins the extents that only their checksums divide.
 std::vector<Run> runs_of(const meta::Inode& inode) {
   std::vector<Run> runs;
   for (const meta::Extent& e : inode.extents) {
-    const bool checksums = !e.sums.empty() && !e.unwritten();
-    meta::Extent* last =
-        checksums && !runs.empty() && runs.back().checksums ? &runs.back().extent : nullptr;
+    const std::string algorithm = algorithm_of(e);
+    const bool same = !algorithm.empty() && !runs.empty() && runs.back().algorithm == algorithm;
+    meta::Extent* last = same ? &runs.back().extent : nullptr;
     if (last && last->flags == e.flags && last->file_end() == e.file_block &&
         last->device_block + last->blocks == e.device_block)
       last->blocks += e.blocks;
     else
-      runs.push_back({{e.file_block, e.device_block, e.blocks, e.flags}, checksums});
+      runs.push_back({{e.file_block, e.device_block, e.blocks, e.flags}, algorithm});
   }
   return runs;
 }
@@ -94,8 +99,9 @@ int extents(const Context& context, const std::string& file, bool on_mount) {
   if (!inode) return context.fail_etcd(inode.error());
   Json json;
   json.begin_object().field("ino", ino->v).field("size", inode->size).begin_array("extents");
-  Table table({"FILE BLOCK", "DEVICE BLOCK", "BLOCKS", "STATE", "CHECKSUMS"});
-  for (const auto& [e, checksums] : runs_of(*inode)) {
+  Table table({"FILE BLOCK", "DEVICE BLOCK", "BLOCKS", "STATE", "CHECKSUMS", "ALGORITHM"});
+  for (const auto& [e, algorithm] : runs_of(*inode)) {
+    const bool checksums = !algorithm.empty();
     json.begin_object()
         .field("file_block", e.file_block)
         .field("device_block", e.device_block)
@@ -103,9 +109,11 @@ int extents(const Context& context, const std::string& file, bool on_mount) {
         .field("unwritten", e.unwritten())
         .field("borrowed", e.borrowed())
         .field("checksums", checksums)
+        .field("algorithm", algorithm)
         .end();
     table.row({std::to_string(e.file_block), std::to_string(e.device_block),
-               std::to_string(e.blocks), state_of(e), checksums ? "yes" : "no"});
+               std::to_string(e.blocks), state_of(e), checksums ? "yes" : "no",
+               checksums ? algorithm : "-"});
   }
   context.out << (context.common.json ? json.end().end().text() : table.text());
   return 0;

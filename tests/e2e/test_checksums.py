@@ -211,7 +211,8 @@ class Upgrade(Damage):
         self.assertEqual((0, 0), (report["added_bytes"], report["borrowed_bytes"]))
         self.expect_error("b", DAMAGED)
         for name, (extents, status) in before.items():
-            self.assertEqual([{**e, "checksums": True} for e in extents], self.extents(self.volume / name))
+            self.assertEqual([{**e, "checksums": True, "algorithm": "xxh3"} for e in extents],
+                             self.extents(self.volume / name))
             self.assertEqual(status.st_ctime_ns, (self.volume / name).stat().st_ctime_ns)
             self.flip(self.volume / name, 0)
             self.assertEqual([0], self.bad_blocks(self.seen / name, files[name]))

@@ -209,15 +209,16 @@ class RollingUpgrade(CtlCase):
                     self.bed.signal(node, signal.SIGUSR2)
                     self.bed.wait_for_log(node, " mounted ", logged)
                 self.assertIn("checksums", self.report("upgrade", self.a)["features"])
-                added = self.report("checksum", "add", self.a, "--rate", "8M")["added_bytes"]
-                self.assertTrue(added == 0 if had_checksums else added > 5 * MIB, added)
+                report = self.report("checksum", "add", self.a, "--rate", "8M")
+                self.assertGreater(report["converted_bytes" if had_checksums else "added_bytes"], 5 * MIB)
+                self.assertEqual(0, report["added_bytes" if had_checksums else "converted_bytes"])
                 self.ctl("scrub", "start", self.a, "--wait", "--data")
             finally:
                 stop.set()
             for writer in writers:
                 writer.result()
         for node in self.nodes:
-            self.assertEqual({True}, {e["checksums"] for e in self.report("extents", self.a / node)["extents"]})
+            self.assertEqual({"xxh3"}, {e["algorithm"] for e in self.report("extents", self.a / node)["extents"]})
 
 
 if __name__ == "__main__":

@@ -85,7 +85,7 @@ class SuperPass {
          meta::kFeatureMetadataQuota | meta::kFeatureRetention | meta::kFeatureReplication |
          meta::kFeatureVolumeOverwrite | meta::kFeatureVolumeChanges | meta::kFeatureOwnerQuota |
          meta::kFeatureChecksums | meta::kFeatureClusters | meta::kFeatureMapRuns |
-         meta::kFeatureAdoption);
+         meta::kFeatureAdoption | meta::kFeatureXxh3);
     state_.super.incompatible_features |= missing;
     for (const std::string_view name : meta::feature_names(missing))
       report(fmt::format("enable the feature '{}', which the records need", name));

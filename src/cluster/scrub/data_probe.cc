@@ -9,6 +9,10 @@ namespace {
 
 constexpr std::uint64_t kPartsPerYield = 512;
 
+std::uint32_t fingerprint(const std::byte* block) {
+  return block::block_sum(meta::SumKind::kXxh3, block);
+}
+
 }  // namespace
 
 DataProbe::DataProbe(Job& job, block::Device& device, rt::Gate& busy)
@@ -39,17 +43,17 @@ Result<Result<void>> DataProbe::attempt_twice(const std::function<Result<void>()
 
 void DataProbe::note_confirmed(const DataFault& fault) {
   constexpr std::size_t kMost = 100'000;
-  if (fault.wrong_crc && wrong_crcs_.size() < kMost)
-    wrong_crcs_[fault.block.device_block] = *fault.wrong_crc;
+  if (fault.wrong_sum && wrong_sums_.size() < kMost)
+    wrong_sums_[fault.block.device_block] = *fault.wrong_sum;
 }
 
 Result<void> DataProbe::read_part(const meta::Extent& part) {
   ETCFS_CHECK(reader_.read(part, buffer_.span()));
   if (!part.sums.empty()) return {};
-  for (auto bad = wrong_crcs_.lower_bound(part.device_block);
-       bad != wrong_crcs_.end() && bad->first < part.device_block + part.blocks; ++bad) {
+  for (auto bad = wrong_sums_.lower_bound(part.device_block);
+       bad != wrong_sums_.end() && bad->first < part.device_block + part.blocks; ++bad) {
     const std::uint64_t i = bad->first - part.device_block;
-    if (block::block_crc(buffer_.data() + i * kBlockBytes) == bad->second)
+    if (fingerprint(buffer_.data() + i * kBlockBytes) == bad->second)
       return Err(Reason::kChecksum,
                  fmt::format("wrong bytes at file offset {} (device block {}); this version of the "
                              "file has no checksums, so reads return them and flatten keeps them",
@@ -61,7 +65,7 @@ Result<void> DataProbe::read_part(const meta::Extent& part) {
 // A snapshot may have an older sum block than the file that shares its data.
 Result<bool> DataProbe::has_passed(const meta::Extent& part) {
   const meta::DeviceRange range{part.device_block, part.blocks};
-  if (wrong_crcs_.lower_bound(range.block) != wrong_crcs_.lower_bound(range.end())) return false;
+  if (wrong_sums_.lower_bound(range.block) != wrong_sums_.lower_bound(range.end())) return false;
   if (!verified_.contains(range)) return part.sums.empty() && read_without_sums_.contains(range);
   if (intact_sum_blocks_.contains(part.sum_range())) return true;
   ETCFS_TRY(const Result<void> loaded,
@@ -91,7 +95,7 @@ Result<std::optional<DataFault>> DataProbe::examine(const meta::Extent& part, bo
     if (read) continue;
     if (read.error() == Reason::kChecksum) {
       DataFault fault{meta::kChecksumError, read.message(), block};
-      if (!reader_.known_sums(block).empty()) fault.wrong_crc = block::block_crc(buffer_.data());
+      if (!reader_.known_sums(block).empty()) fault.wrong_sum = fingerprint(buffer_.data());
       return std::optional(std::move(fault));
     }
     return std::optional(DataFault{meta::kMediaError,

@@ -18,7 +18,7 @@ struct DataFault {
   std::string_view code;
   std::string message;
   meta::Extent block;                      // the first bad one
-  std::optional<std::uint32_t> wrong_crc;  // of its data, if that and not the sum is damaged
+  std::optional<std::uint32_t> wrong_sum;  // of its data, if that and not the sum is damaged
 };
 
 class DataProbe {
@@ -51,7 +51,7 @@ class DataProbe {
   rt::Gate& busy_;
   block::Buffer buffer_;
   BlockSet verified_, read_without_sums_, intact_sum_blocks_;
-  std::map<std::uint64_t, std::uint32_t> wrong_crcs_;  // by device block
+  std::map<std::uint64_t, std::uint32_t> wrong_sums_;  // by device block
   std::uint64_t examined_ = 0;
 };
 

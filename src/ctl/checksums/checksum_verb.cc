@@ -1,4 +1,5 @@
-// etcfsctl checksum add: asks a mount on this host to give checksums to the data that has none.
+// etcfsctl checksum add: asks a mount on this host to give checksums to the data that has none,
+// and to convert those of the older kind.
 #include <fmt/format.h>
 
 #include <cerrno>
@@ -47,7 +48,7 @@ class ChecksumAdder {
     const Result<void> done = for_each_file(path, std::bind_front(&ChecksumAdder::add, this));
     progress_.clear();
     if (!done) return fail(err_, done.message());
-    if (added_ > 0 && sync_mount(path, err_) != 0) return kFailed;
+    if (added_ + converted_ > 0 && sync_mount(path, err_) != 0) return kFailed;
     out << (common.json ? json() : text());
     return failed_ == 0 ? 0 : kFailed;
   }
@@ -72,14 +73,17 @@ class ChecksumAdder {
         fail(err_, message);
         return ++failed_, Result<void>();
       }
-      std::uint64_t added = 0, in_place = 0, borrowed = 0;
-      if (!(std::istringstream(reply) >> block >> added >> in_place >> borrowed))
+      std::uint64_t added = 0, in_place = 0, borrowed = 0, converted = 0;
+      std::istringstream numbers(reply);
+      if (!(numbers >> block >> added >> in_place >> borrowed))
         return invalid("the mount has sent an invalid reply");
+      numbers >> converted;  // release 0.3 sends none
+      converted_ += converted * kBlockBytes;
       added_ += added * kBlockBytes;
       in_place_ += in_place * kBlockBytes;
       borrowed_ += borrowed * kBlockBytes;
-      progress_.show("adding checksums (MiB)", added_ / kMiB, 0);
-      pause_for(added * kBlockBytes, rate_);
+      progress_.show("adding checksums (MiB)", (added_ + converted_) / kMiB, 0);
+      pause_for((added + converted) * kBlockBytes, rate_);
     } while (block != 0);
     return {};
   }
@@ -99,6 +103,7 @@ class ChecksumAdder {
         .begin_object()
         .field("files", files_)
         .field("added_bytes", added_)
+        .field("converted_bytes", converted_)
         .field("in_place_bytes", in_place_)
         .field("borrowed_bytes", borrowed_)
         .field("snapshot_files", in_snapshots_)
@@ -110,6 +115,8 @@ class ChecksumAdder {
   std::string text() const {
     std::string lines =
         fmt::format("files: {}; checksums added to {}\n", files_, human_bytes(added_));
+    if (converted_ > 0)
+      lines += fmt::format("verified and converted the checksums of {}\n", human_bytes(converted_));
     if (in_place_ > 0)
       lines += fmt::format("skipped {} whose overwrite mode is in-place\n", human_bytes(in_place_));
     if (borrowed_ > 0)
@@ -126,7 +133,7 @@ class ChecksumAdder {
   std::ostream& err_;
   Progress progress_;
   std::uint64_t files_ = 0, in_snapshots_ = 0, failed_ = 0;
-  std::uint64_t added_ = 0, in_place_ = 0, borrowed_ = 0;  // bytes
+  std::uint64_t added_ = 0, converted_ = 0, in_place_ = 0, borrowed_ = 0;  // bytes
 };
 
 }  // namespace
@@ -135,7 +142,7 @@ Verb checksum_verb() {
   const auto rate = std::make_shared<std::uint64_t>(64 * kMiB);
   const Verb add{
       .name = "add",
-      .help = "Give checksums to the file data that has none, through its mount on this host",
+      .help = "Give file data the current kind of checksums, through its mount on this host",
       .options = {size_option("--rate", *rate,
                               "Bytes to read per second; 0: unlimited (default: 64M)")},
       .positionals = {{"PATH", "A file, or a directory with all that is below it"}},

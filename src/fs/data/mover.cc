@@ -258,7 +258,8 @@ Result<std::string> Mover::add_checksums(std::string_view request) {
   ETCFS_TRY(const InodeRef file, lock(Ino{number}));
   const Pin pin(d_.cache, file);
   ETCFS_TRY(const AddedSums sums, d_.io.add_checksums(file, first));
-  return fmt::format("{} {} {} {}", sums.next, sums.added, sums.in_place, sums.borrowed);
+  return fmt::format("{} {} {} {} {}", sums.next, sums.added, sums.in_place, sums.borrowed,
+                     sums.converted);
 }
 
 Result<void> Mover::join(std::string_view request) {

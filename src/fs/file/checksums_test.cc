@@ -4,13 +4,15 @@
 namespace etcfs::fs::test {
 namespace {
 
+using enum meta::SumKind;
+
 constexpr Ino kSummed{Family{1}, 1};
 constexpr std::uint64_t kWindow = meta::kSumSlots * kBlockBytes;
 
 struct SumWorld : World {
   explicit SumWorld(std::uint64_t device_bytes = 128 * kMiB)
       : World(2, meta::Overwrite::kRedirect, device_bytes) {
-    super.incompatible_features |= meta::kFeatureChecksums;
+    super.incompatible_features |= meta::kFeatureChecksums | meta::kFeatureXxh3;
     put(keys.super(), meta::encode(super));
   }
   // Each call has a new node, whose caches are empty.
@@ -59,6 +61,16 @@ struct SumWorld : World {
       without += e.sums.empty() ? e.blocks : 0;
     }
     return {blocks.size(), in_records, without};
+  }
+  std::uint64_t blocks_with(meta::SumKind kind) {
+    std::uint64_t blocks = 0;
+    for (const meta::Extent& e : extents(kSummed)) blocks += e.sums.kind() == kind ? e.blocks : 0;
+    return blocks;
+  }
+  void fill_before_xxh3(std::uint64_t size) {
+    super.incompatible_features ^= meta::kFeatureXxh3;
+    fill(size);
+    super.incompatible_features ^= meta::kFeatureXxh3;
   }
 
   Model model;
@@ -199,6 +211,62 @@ TEST(Checksums, OldDataWithItsOldSumBlockIsRefused) {
   EXPECT_EQ(w.unreadable_blocks().size(), 256U);
 }
 
+TEST(Checksums, ALostWriteOfABlockThatEndsWithItsOwnCrcIsRefused) {
+  const auto self_checked = [](char fill) {
+    Bytes block(kBlockBytes, static_cast<Bytes::value_type>(fill));
+    std::uint32_t crc = ~0U;
+    for (std::size_t i = 0; i < kBlockBytes - sizeof crc; ++i) {
+      crc ^= static_cast<std::uint32_t>(fill);
+      for (int bit = 0; bit < 8; ++bit) crc = crc >> 1 ^ (crc & 1 ? 0x82f63b78 : 0);
+    }
+    std::memcpy(&block[kBlockBytes - sizeof crc], &crc, sizeof crc);
+    return block;
+  };
+  const Bytes older = self_checked('o'), newer = self_checked('n');
+  ASSERT_EQ(block::block_sum(kCrc32c, older.data()), block::block_sum(kCrc32c, newer.data()));
+  SumWorld w;
+  w.model.write(0, newer);
+  w.with_file([&](Node& n, const InodeRef& file) {
+    n.write(file, 0, newer);
+    EXPECT_TRUE(n.fsync(file));
+  });
+  const std::uint64_t place = w.extents(kSummed).at(0).device_block;
+  for (std::size_t bit = 0; bit < 8 * kBlockBytes; ++bit)
+    if (static_cast<unsigned>(older[bit / 8] ^ newer[bit / 8]) >> bit % 8 & 1)
+      w.disk.flip_bit(place, bit);
+  EXPECT_EQ(w.unreadable_blocks(), BlockList{0});
+}
+
+TEST(Checksums, BothKindsShareASumBlockUntilTheOlderIsConverted) {
+  SumWorld w;
+  w.fill_before_xxh3(kWindow + 2 * kBlockBytes);
+  const std::uint64_t place = w.extents(kSummed).at(0).device_block;
+  w.with_file([&](Node& n, const InodeRef& file) { w.write(n, file, kMiB, kMiB); });
+  EXPECT_EQ(w.cost(), SumWorld::Cost(1, 2, 0));
+  EXPECT_EQ(w.blocks_with(kXxh3), 256U);
+  EXPECT_EQ(w.unreadable_blocks(), BlockList{});
+  w.with_file([&](Node& n, const InodeRef& file) {
+    const AddedSums first = *n.io.add_checksums(file, 0);
+    EXPECT_EQ(std::pair(first.added, first.converted), std::pair(0UL, meta::kSumSlots - 256));
+    EXPECT_EQ(n.io.add_checksums(file, first.next)->converted, 2U);
+    EXPECT_EQ(n.io.add_checksums(file, 0)->converted, 0U);
+  });
+  EXPECT_EQ(w.cost(), SumWorld::Cost(1, 2, 0));
+  EXPECT_EQ(w.blocks_with(kCrc32c), 0U);
+  EXPECT_EQ(w.extents(kSummed).at(0).device_block, place);
+  EXPECT_EQ(w.unreadable_blocks(), BlockList{});
+}
+
+TEST(Checksums, AConversionDoesNotMakeADamagedBlockValid) {
+  SumWorld w;
+  w.fill_before_xxh3(kMiB);
+  w.disk.flip_bit(w.extents(kSummed).at(0).device_block + 3, 99);
+  w.with_file([&](Node& n, const InodeRef& file) {
+    EXPECT_EQ(n.io.add_checksums(file, 0).error(), Reason::kChecksum);
+  });
+  EXPECT_EQ(w.unreadable_blocks(), BlockList{3});
+}
+
 TEST(Checksums, AMismatchIsReportedOnlyIfItRepeatsUnderALease) {
   SumWorld w;
   w.fill(kBlockBytes);
@@ -243,12 +311,12 @@ TEST(Checksums, SumsLeaveEtcdBeforeAWriteInPlaceAndReturnWithoutAMove) {
 
 TEST(Checksums, RecordsWithTheWrongNumberOfSumsAreRefused) {
   const std::array<std::uint32_t, 3> values{1, 0, 3};
-  const std::vector<meta::Extent> extents{
-      {0, 9, 3, 0, meta::Checksums(values)},
-      {5, 20, 1, 0, meta::Checksums(std::span(values).subspan(1, 1))},
-      {9, 30, 24, 0, {{77, 0}, 1000}}};
+  const std::vector<meta::Extent> extents{{0, 9, 3, 0, {kXxh3, values}},
+                                          {5, 20, 1, 0, {kCrc32c, std::span(values).subspan(1, 1)}},
+                                          {9, 30, 24, 0, {kXxh3, {77, 0}, 1000}}};
   EXPECT_EQ(*meta::decode_extents(meta::encode_extents(extents)), extents);
-  EXPECT_FALSE(meta::decode_extents(meta::encode_extents({{9, 30, 25, 0, {{77, 0}, 1000}}})));
+  EXPECT_FALSE(
+      meta::decode_extents(meta::encode_extents({{9, 30, 25, 0, {kXxh3, {77, 0}, 1000}}})));
   std::string longer = meta::encode_extents({extents[0]});
   ++longer.at(longer.find("\x18\x03") + 1);  // the field `blocks`
   EXPECT_FALSE(meta::decode_extents(longer));

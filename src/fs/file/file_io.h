@@ -45,7 +45,7 @@ inline constexpr Nanos kDevicePatience = 250ms;
 // The result of FileIo::add_checksums(), in blocks.
 struct AddedSums {
   std::uint64_t next = 0;  // where to continue; 0 at the end of the file
-  std::uint64_t added = 0;
+  std::uint64_t added = 0, converted = 0;
   std::uint64_t in_place = 0, borrowed = 0;  // skipped, because they cannot get any
 };
 

@@ -43,8 +43,13 @@ class History {
 
   void go(unsigned incarnations) {
     world_.run([&] {
-      for (epoch_ = 1; epoch_ <= incarnations && !::testing::Test::HasFailure(); ++epoch_)
+      for (epoch_ = 1; epoch_ <= incarnations && !::testing::Test::HasFailure(); ++epoch_) {
+        if (epoch_ == 2) {
+          world_.super.incompatible_features |= meta::kFeatureXxh3;
+          world_.put(world_.keys.super(), meta::encode(world_.super));
+        }
         incarnation(epoch_ == incarnations);
+      }
     });
   }
 

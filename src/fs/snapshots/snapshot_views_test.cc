@@ -13,7 +13,7 @@ namespace {
 FileSummary summary_of_runs(bool checksums, std::uint64_t features) {
   const Ino ino(Family{10}, 1);
   meta::Inode inode{.mode = S_IFREG, .nlink = 1, .size = 5'000'000, .ctime = {7, 8}};
-  const meta::Checksums sums(std::vector<std::uint32_t>{1});
+  const meta::Checksums sums(meta::SumKind::kXxh3, std::vector<std::uint32_t>{1});
   for (std::uint64_t n = 0; n < 100; ++n) {
     if (!checksums) inode.extents.push_back({6 * n, 1 + 10 * n, 5});
     for (std::uint64_t i = 0; checksums && i < 5; ++i)

@@ -46,7 +46,7 @@ Result<void> StagedFiles::add_extent(Ino file, const meta::Extent& extent, const
   for (std::uint64_t b = extent.file_block; b < extent.file_end(); b += meta::kRecordSums) {
     meta::Extent& part =
         parts.emplace_back(extent.slice(b, std::min(meta::kRecordSums, extent.file_end() - b)));
-    part.sums = meta::Checksums(d_.reader.known_sums(part));
+    part.sums = meta::Checksums(part.sums.kind(), d_.reader.known_sums(part));
   }
   for (meta::Extent& part : parts) ETCFS_CHECK(out(std::move(part)));
   return {};

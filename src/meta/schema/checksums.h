@@ -1,5 +1,5 @@
-// Checksums: the CRC32C of each block of one extent (docs/format/README.md). The sums are either in
-// the extent's record, or in consecutive slots of a sum block on the device.
+// Checksums: the sums of the blocks of one extent (docs/format/README.md). They are either in the
+// extent's record, or in consecutive slots of a sum block on the device.
 #pragma once
 
 #include <compare>
@@ -12,6 +12,10 @@ namespace etcfs::meta {
 inline constexpr std::uint64_t kRecordSums = 32;  // at most, for one extent
 inline constexpr std::uint64_t kSumSlots = 1024;  // of a sum block
 
+// CRC32C is linear, so all blocks that end with their own CRC32C have the same sum. It remains for
+// data and filesystems from before the feature `xxh3`.
+enum class SumKind : std::uint8_t { kCrc32c, kXxh3 };
+
 // A sum block never changes, so these two fields identify its content.
 struct SumBlock {
   std::uint64_t device_block = 0;
@@ -23,8 +27,8 @@ struct SumBlock {
 class Checksums {
  public:
   Checksums() = default;  // there are none
-  explicit Checksums(std::span<const std::uint32_t> values);
-  Checksums(SumBlock block, std::uint64_t slot);
+  Checksums(SumKind kind, std::span<const std::uint32_t> values);
+  Checksums(SumKind kind, SumBlock block, std::uint64_t slot);
   Checksums(const Checksums& other) : s_(other.s_) {
     if (on_heap()) store(other.values());
   }
@@ -40,6 +44,7 @@ class Checksums {
 
   bool empty() const { return s_.count == 0 && s_.block == 0; }
   bool in_block() const { return s_.count == 0 && s_.block != 0; }
+  SumKind kind() const { return s_.kind; }  // kCrc32c if there are none
   // Those in the record.
   std::span<const std::uint32_t> values() const { return {on_heap() ? s_.heap : s_.few, s_.count}; }
   // These two require in_block().
@@ -61,7 +66,9 @@ class Checksums {
       std::uint32_t* heap;
     };
     std::uint32_t crc;
-    std::uint16_t slot, count;
+    std::uint16_t slot;
+    std::uint8_t count;
+    SumKind kind;
   };
 
   bool on_heap() const { return s_.count > kFew; }

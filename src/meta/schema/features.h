@@ -25,15 +25,16 @@ inline constexpr std::uint64_t kFeatureChecksums = 8192;
 inline constexpr std::uint64_t kFeatureClusters = 16384;
 inline constexpr std::uint64_t kFeatureMapRuns = 32768;
 inline constexpr std::uint64_t kFeatureAdoption = 65536;
+inline constexpr std::uint64_t kFeatureXxh3 = 131072;
 inline constexpr std::uint64_t kKnownFeatures =
     kFeatureAcl | kFeatureInodeFlags | kFeatureStamps | kFeatureVolumes | kFeatureExtentRanges |
     kFeatureFullChunks | kFeatureMetadataQuota | kFeaturePeerChannel | kFeatureVolumeOverwrite |
     kFeatureReplication | kFeatureVolumeChanges | kFeatureRetention | kFeatureOwnerQuota |
-    kFeatureChecksums | kFeatureClusters | kFeatureMapRuns | kFeatureAdoption;
+    kFeatureChecksums | kFeatureClusters | kFeatureMapRuns | kFeatureAdoption | kFeatureXxh3;
 
 // Any of these keeps nodes of release 0.3 out.
 inline constexpr std::uint64_t kFeaturesAfter03 =
-    kFeatureClusters | kFeatureMapRuns | kFeatureAdoption;
+    kFeatureClusters | kFeatureMapRuns | kFeatureAdoption | kFeatureXxh3;
 
 inline std::vector<std::string_view> feature_names(std::uint64_t bits) {
   std::vector<std::string_view> names;
@@ -54,6 +55,7 @@ inline std::vector<std::string_view> feature_names(std::uint64_t bits) {
   if (bits & kFeatureClusters) names.emplace_back("clusters");
   if (bits & kFeatureMapRuns) names.emplace_back("map-runs");
   if (bits & kFeatureAdoption) names.emplace_back("adoption");
+  if (bits & kFeatureXxh3) names.emplace_back("xxh3");
   if (bits & ~kKnownFeatures) names.emplace_back("unknown");
   return names;
 }

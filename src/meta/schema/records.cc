@@ -49,6 +49,7 @@ void set_extent(pb::Extent* out, const Extent& e) {
   out->set_device_block(e.device_block);
   out->set_blocks(e.blocks);
   out->set_flags(e.flags);
+  out->set_xxh3(e.sums.kind() == SumKind::kXxh3);
   if (e.sums.in_block()) {
     out->set_sum_block(e.sums.block().device_block);
     out->set_sum_crc(e.sums.block().crc);
@@ -60,14 +61,15 @@ void set_extent(pb::Extent* out, const Extent& e) {
   }
 }
 bool get_sums(const pb::Extent& in, Checksums& out) {
+  const SumKind kind = in.xxh3() ? SumKind::kXxh3 : SumKind::kCrc32c;
   if (in.sum_block() != 0) {
     if (!in.sums().empty() || in.sum_slot() + in.blocks() > kSumSlots) return false;
-    out = Checksums({in.sum_block(), in.sum_crc()}, in.sum_slot());
+    out = Checksums(kind, {in.sum_block(), in.sum_crc()}, in.sum_slot());
   } else if (!in.sums().empty()) {
     std::array<std::uint32_t, kRecordSums> sums;
     if (in.blocks() > sums.size() || in.sums().size() != in.blocks() * sizeof sums[0]) return false;
     std::memcpy(sums.data(), in.sums().data(), in.sums().size());
-    out = Checksums(std::span(sums).first(in.blocks()));
+    out = Checksums(kind, std::span(sums).first(in.blocks()));
   }
   return true;
 }

@@ -54,8 +54,9 @@ struct Segment {
   block::Buffer buffer;
   std::vector<Piece> pieces;        // in a write set: all that is written, cut or not
   std::vector<std::uint32_t> sums;  // of the blocks of the pieces, or empty
-  Kept kept;                        // so that a successor of this process finds the bytes
-  Ino ino;                          // with it …
+  meta::SumKind sum_kind = meta::SumKind::kCrc32c;
+  Kept kept;                // so that a successor of this process finds the bytes
+  Ino ino;                  // with it …
   std::uint64_t order = 0;  // … of two that have a block the higher one has the newer bytes
 
   Segment() = default;

@@ -15,7 +15,7 @@ namespace {
 
 // Upper bounds of encoded sizes.
 constexpr std::size_t kExtentBytes = 40;
-constexpr std::size_t kSumBlockBytes = 17, kRecordSumBytes = 4 + 4 * meta::kRecordSums;
+constexpr std::size_t kSumBlockBytes = 19, kRecordSumBytes = 6 + 4 * meta::kRecordSums;
 constexpr std::size_t kMapChunkBytes = 1280;
 constexpr std::size_t kKeyBytes = 128;
 // The tail of a file with more small extents than this is truncated in device order.
@@ -39,7 +39,7 @@ std::size_t encoded_bytes(std::span<const meta::Extent> extents) {
   std::size_t bytes = extents.size() * kExtentBytes;
   for (const meta::Extent& e : extents)
     if (!e.sums.empty())
-      bytes += e.sums.in_block() ? kSumBlockBytes : 4 + e.sums.values().size_bytes();
+      bytes += e.sums.in_block() ? kSumBlockBytes : 6 + e.sums.values().size_bytes();
   return bytes;
 }
 

@@ -84,12 +84,12 @@ bool BlockAdopter::assign_sums(const meta::Extent& run, MapChange& change) {
     window.owned = id.first.device_block;
   }
   if (window.owned != 0) {
-    change.sums = {{window.owned, id.first.crc}, run.sums.slot()};
+    change.sums = {run.sums.kind(), {window.owned, id.first.crc}, run.sums.slot()};
     return true;
   }
   const auto sums = d_.io.reader().known_sums(run);
   if (sums.empty() || std::max(window.blocks, run.blocks) > meta::kRecordSums) return false;
-  change.sums = meta::Checksums(sums);
+  change.sums = meta::Checksums(run.sums.kind(), sums);
   return true;
 }
 

@@ -47,10 +47,16 @@ Result<AddedSums> SumAdder::add(const InodeRef& inode, std::uint64_t first) {
   ETCFS_CHECK(d_.extents.load(inode, first, end_of_search(first)));
   ETCFS_CHECK(while_clean(inode, [&]() -> Result<void> {
     const Extents runs = choose_runs(*inode, first, result);
-    if (result.added > 0 && d_.host.metadata_is_full()) return Reason::kMetadataFull;
-    return add_to(*inode, runs);
+    if (result.added + result.converted > 0 && d_.host.metadata_is_full())
+      return Reason::kMetadataFull;
+    return add_to(*inode, runs, /*convert=*/true);
   }));
   return result;
+}
+
+// A node that has not yet learned of an upgrade must not convert back.
+bool SumAdder::is_outdated(const meta::Checksums& sums) const {
+  return !sums.empty() && sums.kind() < d_.checksummer.kind();
 }
 
 // Finds the next window that needs work, and counts what is skipped up to its end.
@@ -58,7 +64,9 @@ Extents SumAdder::choose_runs(const InodeState& inode, std::uint64_t first,
                               AddedSums& result) const {
   const bool redirects = d_.policy.mode_of(inode).always_redirects();
   std::uint64_t window_end = 0, saved = 0;
-  const auto found = [&] { return result.added > 0 || saved > Checksummer::kWorthASumBlock; };
+  const auto found = [&] {
+    return result.added + result.converted > 0 || saved > Checksummer::kWorthASumBlock;
+  };
   const std::uint64_t end = blocks_of(inode.size());
   std::uint64_t b = first;
   while (b < std::min(end, end_of_search(first)) && !(found() && b >= window_end)) {
@@ -71,6 +79,8 @@ Extents SumAdder::choose_runs(const InodeState& inode, std::uint64_t first,
                                             : result.added;
       if (run.extent->sums.empty())
         count += run.blocks;
+      else if (redirects && is_outdated(run.extent->sums))
+        (run.borrowed ? result.borrowed : result.converted) += run.blocks;
       else if (redirects && !run.borrowed && !run.extent->sums.in_block())
         saved += Checksummer::saving(run.blocks);
     }
@@ -78,8 +88,9 @@ Extents SumAdder::choose_runs(const InodeState& inode, std::uint64_t first,
   }
   if (const std::uint64_t next = found() ? window_end : b; next < end) result.next = next;
   if (!found()) return {};
-  return select_runs(inode, std::max(first, window_end - meta::kSumSlots), window_end,
-                     [](const meta::Extent& e) { return !e.sums.in_block(); });
+  return select_runs(
+      inode, std::max(first, window_end - meta::kSumSlots), window_end,
+      [this](const meta::Extent& e) { return !e.sums.in_block() || is_outdated(e.sums); });
 }
 
 Result<void> SumAdder::relocate(const InodeRef& inode, std::uint64_t first, std::uint64_t end,
@@ -92,17 +103,18 @@ Result<void> SumAdder::relocate(const InodeRef& inode, std::uint64_t first, std:
     const auto next = std::ranges::find_if(rest, wanted);
     if (next == rest.end()) break;
     b = std::max(b, next->get().file_block);
-    ETCFS_CHECK(while_clean(
-        inode, [&] { return add_to(*inode, select_runs(*inode, b, end_of_window(b), wanted)); }));
+    ETCFS_CHECK(while_clean(inode, [&] {
+      return add_to(*inode, select_runs(*inode, b, end_of_window(b), wanted), /*convert=*/false);
+    }));
   }
   return {};
 }
 
 // The runs lie in one window.
-Result<void> SumAdder::add_to(InodeState& inode, const Extents& runs) {
+Result<void> SumAdder::add_to(InodeState& inode, const Extents& runs, bool convert) {
   if (runs.empty()) return {};
   WriteSet set;
-  Result<void> done = write_sums(inode, runs, set);
+  Result<void> done = write_sums(inode, runs, convert, set);
   if (done) done = d_.stream.wait_room();
   if (done && inode.gone()) done = Reason::kStale;
   std::vector<MapChange> changes;
@@ -115,8 +127,9 @@ Result<void> SumAdder::add_to(InodeState& inode, const Extents& runs) {
 }
 
 // Makes a write set whose data is on the device already, and writes only its sum block. Existing
-// sums are copied, so damaged data stays damaged.
-Result<void> SumAdder::write_sums(const InodeState& inode, const Extents& runs, WriteSet& set) {
+// sums are copied, or verified by the read that converts them, so damaged data stays damaged.
+Result<void> SumAdder::write_sums(const InodeState& inode, const Extents& runs, bool convert,
+                                  WriteSet& set) {
   const auto guard = d_.io.prevent_reuse();
   std::vector<BlockIo::Read> reads;
   for (const meta::Extent& run : runs) {
@@ -124,16 +137,19 @@ Result<void> SumAdder::write_sums(const InodeState& inode, const Extents& runs, 
     segment.first = run.file_block;
     segment.blocks = static_cast<std::uint32_t>(run.blocks);
     segment.pieces.push_back({.blocks = segment.blocks, .device_block = run.device_block});
-    if (run.sums.in_block()) ETCFS_CHECK(d_.io.reader().load_sums(run.sums.block()));
-    const auto known = d_.io.reader().known_sums(run);
-    segment.sums.assign(known.begin(), known.end());
-    if (!known.empty()) continue;
+    if (!convert || !is_outdated(run.sums)) {
+      if (run.sums.in_block()) ETCFS_CHECK(d_.io.reader().load_sums(run.sums.block()));
+      const auto known = d_.io.reader().known_sums(run);
+      segment.sums.assign(known.begin(), known.end());
+      segment.sum_kind = run.sums.kind();
+      if (!known.empty()) continue;
+    }
     segment.buffer = block::Buffer::scratch(run.blocks << kBlockShift);
     reads.push_back({{run}, segment.buffer.span()});
   }
   ETCFS_CHECK(d_.io.read(inode.ino, std::move(reads)));
   for (auto& [first, segment] : set.segments)
-    if (segment.buffer) Checksummer::compute_sums(segment);
+    if (segment.buffer) d_.checksummer.compute_sums(segment);
   std::vector<BlockIo::Write> writes;
   // The sums of all old data would not fit into etcd.
   if (!d_.checksummer.add_sum_blocks(inode, set, writes)) return Reason::kNoSpace;

@@ -1,6 +1,6 @@
-// SumAdder gives new sum blocks to committed data: if it has no sums, too many of them in etcd, or
-// a sum block that is to move. The data stays where it is, so the snapshots that share it take no
-// more space. See FileIo for the contracts.
+// SumAdder gives new sum blocks to committed data: if it has no sums, sums of the older kind, too
+// many of them in etcd, or a sum block that is to move. The data stays where it is, so the
+// snapshots that share it take no more space. See FileIo for the contracts.
 #pragma once
 
 #include <cstdint>
@@ -31,8 +31,10 @@ class SumAdder {
  private:
   Result<void> while_clean(const InodeRef& inode, const std::function<Result<void>()>& body);
   Extents choose_runs(const InodeState& inode, std::uint64_t first, AddedSums& result) const;
-  Result<void> add_to(InodeState& inode, const Extents& runs);
-  Result<void> write_sums(const InodeState& inode, const Extents& runs, WriteSet& set);
+  bool is_outdated(const meta::Checksums& sums) const;
+  Result<void> add_to(InodeState& inode, const Extents& runs, bool convert);
+  Result<void> write_sums(const InodeState& inode, const Extents& runs, bool convert,
+                          WriteSet& set);
 
   const Deps d_;
 };

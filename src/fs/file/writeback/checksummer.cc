@@ -75,10 +75,11 @@ void append_with_sums(const WriteSet& set, const MapChange& change, std::vector<
                    change.device_block + (b - change.file_block)};
     const auto sums = set.sum_blocks.find(window_of(b));
     if (sums != set.sum_blocks.end() && !sums->second.failed) {
-      part.sums = {sums->second.place, b % kSumSlots};
+      part.sums = {segment.sum_kind, sums->second.place, b % kSumSlots};
     } else {
       part.blocks = std::min(part.blocks, meta::kRecordSums);
-      part.sums = meta::Checksums(std::span(segment.sums).subspan(b - segment.first, part.blocks));
+      part.sums = {segment.sum_kind,
+                   std::span(segment.sums).subspan(b - segment.first, part.blocks)};
     }
     out.push_back(std::move(part));
   }
@@ -91,11 +92,17 @@ bool Checksummer::applies_to(const InodeState& inode) const {
          policy_.mode_of(inode).mode != meta::Overwrite::kInPlace;
 }
 
+meta::SumKind Checksummer::kind() const {
+  return (space_.features() & meta::kFeatureXxh3) != 0 ? meta::SumKind::kXxh3
+                                                       : meta::SumKind::kCrc32c;
+}
+
 // A truncate may shorten a segment, but it leaves the buffer and the pieces.
-void Checksummer::compute_sums(Segment& segment) {
+void Checksummer::compute_sums(Segment& segment) const {
+  segment.sum_kind = kind();
   segment.sums.resize(segment.pieces.back().end());
   for (std::size_t i = 0; i < segment.sums.size(); ++i)
-    segment.sums[i] = block::block_crc(segment.at(segment.first + i));
+    segment.sums[i] = block::block_sum(segment.sum_kind, segment.at(segment.first + i));
 }
 
 void Checksummer::prepare(const InodeState& inode, WriteSet& set,
@@ -215,7 +222,7 @@ void Checksummer::adopt_extents(const InodeState& inode, std::uint64_t first, st
       changes.push_back({.file_block = b,
                          .blocks = run.blocks,
                          .device_block = run.device_block,
-                         .sums = {sums.place, b % kSumSlots}});
+                         .sums = {run.extent->sums.kind(), sums.place, b % kSumSlots}});
     b += run.blocks;
   }
 }

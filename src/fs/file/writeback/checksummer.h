@@ -21,7 +21,8 @@ class Checksummer {
   // in one window justify one.
   static std::uint64_t saving(std::uint64_t blocks) { return blocks > 3 ? blocks - 3 : 0; }
   static constexpr std::uint64_t kWorthASumBlock = 128;
-  static void compute_sums(Segment& segment);
+  meta::SumKind kind() const;  // of new sums
+  void compute_sums(Segment& segment) const;
 
   // For both, the caller holds the file's write turn, and BlockIo::prevent_reuse(). They may block.
   // Gives a placed set its sums and sum blocks, if the file is to have any. `unyielded` counts
