@@ -2,6 +2,7 @@
 #include <sstream>
 
 #include "cluster/health/node_health.h"
+#include "cluster/health/retrying_device.h"
 #include "ctl/verb.h"
 #include "daemon/node.h"
 #include "meta/schema/barred_epoch.h"
@@ -81,6 +82,12 @@ TEST(Health, StalledNodeGivesWayWithoutNewsOfItsPeers) {
     }
     health.note_peer_heartbeat("b", {.trouble = "etcd-stalled"});
     EXPECT_FALSE(health.gives_way());
+    for (int second = 1; second <= 8; second++) {
+      rt::sleep_for(1s);
+      health.note_reply(rt::now(), probes);
+      health.note_peer_heartbeat("b", {.trouble = "device-failing"});  // which may hide the other
+      EXPECT_FALSE(health.gives_way());
+    }
   });
 }
 
@@ -143,6 +150,62 @@ TEST(Health, NodeWithoutItsDeviceGivesWayAndKeepsItsData) {
     });
 }
 
+// As with iSCSI on the network of etcd. The device returns first, after a failed write or flush.
+TEST(Health, LossOfBothEtcdAndTheDeviceLosesNoData) {
+  for (const bool in_flush : {false, true})
+    with_two_nodes([in_flush](Cluster&, Mount& a, Mount& b) {
+      const std::string data(3 * kMiB, 'n');
+      ASSERT_EQ(SyncedWrite(a, "f", "old").error(), 0);
+      a.kv().set_partitioned(true);
+      a.device().set_options({.write_errors = in_flush ? 0U : 10'000, .flush_errors = 10'000});
+      SyncedWrite write(a, "f", data);
+      rt::sleep_for(60s);
+      a.device().set_options({});
+      rt::sleep_for(2s);
+      a.kv().set_partitioned(false);
+      EXPECT_EQ(write.error(), 0);
+      EXPECT_EQ(a.losses().files.size(), 0U);
+      EXPECT_TRUE(b.get("f") == data);
+    });
+}
+
+TEST(Health, SlowFailuresOfReadsAndWritesAddUp) {
+  scenario({.operation_limit = 600s}, [](Cluster& c) {
+    SimDevice path(c.disk(), "x", {30s, 30s, {}, 10'000, 10'000});
+    cluster::RetryingDevice device(path, 120s);
+    const Time begin = rt::now();
+    device.start({.ended = [begin] { return rt::now() > begin + 100s; },
+                  .lease_deadline = [] { return Time::max(); },
+                  .gives_way = [] { return false; },
+                  .is_same_disk = [] { return true; }});
+    block::Buffer block = block::Buffer::allocate(kBlockBytes);
+    const std::span<const std::byte> piece = block.span();
+    rt::Group requests(rt::Runtime::current(), "requests");
+    requests.spawn([&] { EXPECT_FALSE(device.write(128 * kMiB, {&piece, 1})); });
+    rt::sleep_for(15s);
+    requests.spawn([&] { EXPECT_FALSE(device.read(129 * kMiB, block.span())); });
+    rt::sleep_for(80s);
+    EXPECT_EQ(device.symptom().since, begin);
+    requests.wait();
+  });
+}
+
+TEST(Health, NodeThatCannotWriteGivesWayToAPeerWithALongerTtl) {
+  const auto configure = [](daemon::NodeConfig& node) {
+    if (node.name == "b") node.membership.ttl = 20s;
+  };
+  scenario({.rejoin = true, .operation_limit = 200s, .configure = configure}, [](Cluster& c) {
+    Mount& a = c.mount("a");
+    c.mount("b");
+    a.device().set_options({.write_errors = 10'000});
+    SyncedWrite write(a, "f", "data");
+    rt::sleep_for(55s);
+    EXPECT_TRUE(was_ever_fenced(a));
+    a.device().set_options({});
+    EXPECT_EQ(write.error(), 0);
+  });
+}
+
 TEST(Health, CommonOutageOfTheDeviceFencesNobody) {
   const std::vector<std::pair<std::function<void(SimDevice&)>, int>> outages{
       {[](SimDevice& device) { device.set_path(DevicePath::kQueueing); }, 0},
@@ -197,17 +260,19 @@ TEST(Health, PathThatRefusesLargeRequestsGetsSmallOnes) {
 }
 
 TEST(Health, WriteIsNotRepeatedOnAnotherDisk) {
-  with_two_nodes([](Cluster& c, Mount& a, Mount& b) {
-    c.require(b.unmount(), "unmount");
-    a.device().set_path(DevicePath::kFailing);
-    SyncedWrite write(a, "f", "data");
-    rt::sleep_for(3s);
-    c.disk().flip_bit(0, 8 * 40);
-    c.disk().on_write([](auto&, std::uint64_t block, auto) { ADD_FAILURE() << "wrote " << block; });
-    a.device().set_path(DevicePath::kWorking);
-    rt::sleep_for(20s);
-    a.crash();
-  });
+  for (const bool in_flush : {false, true})
+    with_two_nodes([in_flush](Cluster& c, Mount& a, Mount& b) {
+      c.require(b.unmount(), "unmount");
+      a.device().set_options({.write_errors = in_flush ? 0U : 10'000, .flush_errors = 10'000});
+      SyncedWrite write(a, "f", std::string(3 * kMiB, 'n'));
+      rt::sleep_for(3s);
+      c.disk().flip_bit(0, 8 * 40);
+      c.disk().on_write(
+          [](auto&, std::uint64_t block, auto) { ADD_FAILURE() << "wrote " << block; });
+      a.device().set_options({});
+      rt::sleep_for(20s);
+      a.crash();
+    });
 }
 
 TEST(Health, BadBlockFencesNobodyAndDelaysOnlyItsFirstRead) {

@@ -7,5 +7,7 @@
 namespace etcfs::cluster {
 
 constexpr Nanos deadline_margin(Nanos ttl) { return ttl / 10; }
+// A node suspends itself so long before its deadline, to empty the kernel's caches.
+constexpr Nanos suspension_margin(Nanos ttl) { return ttl / 4; }
 
 }  // namespace etcfs::cluster

@@ -52,7 +52,7 @@ Result<void> check_compatible_agents(const std::string& one, const std::string& 
 
 // Other software, such as a fence program, may have registered this host.
 Result<void> check_not_shut_out(const Config& config) {
-  if (config.fence_agent == "pr") return {};
+  if (config.fence_agent == cluster::kReservationAgent) return {};
   const block::ReservationReport report = block::inspect_reservations(config.device);
   const bool left_by_pr = config.fence_agent == "none" && report.state &&
                           report.state->type == block::ReservationType::kAllRegistrants;
@@ -77,7 +77,8 @@ void warn_about_io_timeouts(const Config& config, const meta::Super& super) {
 // a dead node that there is none.
 Result<FenceChoice> fence_agent(const Config& config, meta::Kv& kv, block::UringDevice& device,
                                 Occasion occasion) {
-  if (config.fence_agent == "pr") return reservation_agent(config, kv, device, occasion);
+  if (config.fence_agent == cluster::kReservationAgent)
+    return reservation_agent(config, kv, device, occasion);
   const std::string command = config.fence_command();
   const auto is_executable = [command] { return ::access(command.c_str(), X_OK) == 0; };
   if (config.fence_agent != "none" && !rt::offload(is_executable))

@@ -5,6 +5,7 @@
 
 #include "base/log.h"
 #include "base/metrics.h"
+#include "cluster/margin.h"
 
 namespace etcfs::cluster {
 namespace {
@@ -64,12 +65,14 @@ void NodeHealth::note_watched(Revision revision) {
 }
 
 void NodeHealth::note_peer_heartbeat(const NodeName& peer, const meta::Beat& beat) {
+  longest_ttl_ = std::max<Nanos>(longest_ttl_, beat.ttl);
   for (Dependency* dependency : {&etcd_, &device_}) {
     const bool troubled = beat.trouble.starts_with(dependency->prefix);
     const bool slow = beat.trouble == trouble_name(Trouble::kEtcdSlow);
     if (slow && !troubled) continue;  // that name hides any trouble with the device
     if (troubled && !slow) dependency->probe_requested = true;
-    if (troubled || (beat.writes_untested && dependency->symptom().spares_reads)) {
+    const bool hidden = dependency == &etcd_ && !beat.trouble.empty();  // by that of the device
+    if (troubled || hidden || (beat.writes_untested && dependency->symptom().spares_reads)) {
       dependency->works_for.erase(peer);
       continue;
     }
@@ -97,7 +100,10 @@ void NodeHealth::publish() {
                    log::field("cause", trouble_name(now)));
 }
 
-bool NodeHealth::etcd_is_slow() const { return answered_ < rt::now() - options_.ttl * 13 / 20; }
+bool NodeHealth::etcd_is_slow() const {
+  const Nanos ttl = options_.ttl;
+  return answered_ < rt::now() - (ttl - deadline_margin(ttl) - suspension_margin(ttl));
+}
 
 Symptom NodeHealth::watch_symptom() const {
   if (unwatched_.empty()) return {};

@@ -45,6 +45,7 @@ class NodeHealth {
   bool gives_way() const;
   // The device works for a peer, but has not for this node for `longest_request`.
   bool has_lost_device() const;
+  Nanos longest_ttl() const { return longest_ttl_; }  // of this node and those that it has heard
 
  private:
   struct Dependency {
@@ -66,6 +67,7 @@ class NodeHealth {
   static void probe_if_due(Dependency& dependency, unsigned most, rt::Group& fibers);
 
   const Options options_;
+  Nanos longest_ttl_ = options_.ttl;
   Dependency etcd_, device_;
   Time answered_ = Time::max();  // when the last request with a timely reply was sent
   Revision watched_;

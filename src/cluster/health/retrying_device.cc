@@ -11,6 +11,7 @@ namespace etcfs::cluster {
 namespace {
 
 constexpr Nanos kFirstRepeatPause = 2ms, kLongestRepeatPause = 500ms;
+constexpr Nanos kLeasePollPause = 50ms;
 constexpr Nanos kShortestHang = 1s;
 constexpr Nanos kProbeGap = 3s;  // between two failed probes of any kind, at most
 constexpr std::size_t kMaxBadRanges = 64;
@@ -36,18 +37,20 @@ std::vector<std::span<const std::byte>> slice_pieces(
 
 class RetryingDevice::InFlight {
  public:
-  explicit InFlight(std::list<Time>& all) : all_(all), own_(all.insert(all.end(), rt::now())) {}
+  explicit InFlight(std::list<Sent>& all) : all_(all), own_(all.emplace(all.end())) {
+    own_->at = own_->oldest_since = rt::now();
+  }
   ~InFlight() {
     const auto next = all_.erase(own_);
-    if (next == all_.begin() && next != all_.end()) *next = rt::now();
+    if (next == all_.begin() && next != all_.end()) next->oldest_since = rt::now();
   }
   InFlight(const InFlight&) = delete;
   InFlight& operator=(const InFlight&) = delete;
-  Time since() const { return *own_; }
+  Time since() const { return own_->at; }
 
  private:
-  std::list<Time>& all_;
-  const std::list<Time>::iterator own_;
+  std::list<Sent>& all_;
+  const std::list<Sent>::iterator own_;
 };
 
 template <class Attempt>
@@ -97,15 +100,20 @@ Result<void> RetryingDevice::send_again(Request request, bool in_blocks, const S
       if (at == request.begin && !hooks_.is_same_disk()) return Reason::kIo;
       return send(at - request.begin, step);
     }));
-  if (request.durable) ETCFS_CHECK(observe(kFlush, [&] { return device_.flush(); }));
+  if (request.durable)
+    ETCFS_CHECK(observe(kFlush, [&]() -> Result<void> {
+      if (request.kind == kFlush && !hooks_.is_same_disk()) return Reason::kIo;
+      return device_.flush();
+    }));
   const bool lost = request.kind == kWrite && request.durable && failed_flushes() != flushes;
   return lost ? Reason::kIo : Result<void>();
 }
 
 bool RetryingDevice::gives_up(Request request, Time first_failure) {
   if (!hooks_.ended || hooks_.ended()) return true;
-  const Time expired = rt::now() - limits_.longest_request;
-  if (hooks_.gives_way()) return false;
+  const Time expired = rt::now() - longest_request_;
+  // A node without a lease may be fenced already, and cannot know it.
+  if (hooks_.gives_way() || rt::now() >= hooks_.lease_deadline()) return false;
   const auto overlaps = [&](const Request& bad) {
     return bad.kind == request.kind && bad.begin < request.end && request.begin < bad.end;
   };
@@ -122,6 +130,12 @@ bool RetryingDevice::gives_up(Request request, Time first_failure) {
   return true;
 }
 
+Result<void> RetryingDevice::await_lease() const {
+  for (; rt::now() >= hooks_.lease_deadline(); rt::sleep_for(kLeasePollPause))
+    if (hooks_.ended()) return Reason::kFenced;
+  return {};
+}
+
 Result<void> RetryingDevice::read(std::uint64_t offset, std::span<std::byte> into) {
   Result<void> first = observe(kRead, [&] { return device_.read(offset, into); });
   if (first) return first;
@@ -134,8 +148,15 @@ Result<void> RetryingDevice::read(std::uint64_t offset, std::span<std::byte> int
 Result<void> RetryingDevice::write(std::uint64_t offset,
                                    std::span<const std::span<const std::byte>> pieces,
                                    const block::WriteOptions& options) {
-  Result<void> first = observe(kWrite, [&] { return device_.write(offset, pieces, options); });
-  if (first) return first;
+  const bool needs_lease = hooks_.ended && options.not_after == Time::max();
+  Result<void> first;
+  do {
+    block::WriteOptions limited = options;
+    if (needs_lease) ETCFS_CHECK(await_lease());
+    if (needs_lease) limited.not_after = hooks_.lease_deadline();
+    first = observe(kWrite, [&] { return device_.write(offset, pieces, limited); });
+    if (first) return first;
+  } while (needs_lease && first.error() == Reason::kTooLate);
   Request request{kWrite, offset, offset, options.durable};
   for (const auto& piece : pieces) request.end += piece.size();
   return repeat(request, first, [&](std::uint64_t skip, std::uint64_t bytes) {
@@ -151,8 +172,7 @@ Result<void> RetryingDevice::flush() {
 
 Result<void> RetryingDevice::discard(std::uint64_t offset, std::uint64_t length) {
   for (const std::uint64_t end = offset + length; offset < end; offset += block::kDiscardBytes) {
-    for (; hooks_.ended && rt::now() >= hooks_.lease_deadline(); rt::sleep_for(kLongestRepeatPause))
-      if (hooks_.ended()) return Reason::kFenced;
+    if (hooks_.ended) ETCFS_CHECK(await_lease());
     const InFlight in_flight(in_flight_);
     ETCFS_CHECK(device_.discard(offset, std::min(block::kDiscardBytes, end - offset)));
   }
@@ -163,14 +183,15 @@ Result<void> RetryingDevice::discard(std::uint64_t offset, std::uint64_t length)
 // only after another node has had the time to fence this one.
 Time RetryingDevice::failing_since(Kind kind) const {
   const Failures& failures = failures_[kind];
-  const Time idle_until = in_flight_.empty() ? rt::now() : in_flight_.front();
-  return failures.last < idle_until - limits_.ttl - kProbeGap ? Time::max() : failures.since;
+  const Time idle_until = in_flight_.empty() ? rt::now() : in_flight_.front().at;
+  const Nanos ttl = hooks_.longest_ttl ? hooks_.longest_ttl() : Nanos{};
+  return failures.last < idle_until - ttl - kProbeGap ? Time::max() : failures.since;
 }
 
 Symptom RetryingDevice::symptom() const {
   Symptom oldest;
-  if (!in_flight_.empty() && rt::now() - in_flight_.front() >= kShortestHang)
-    oldest = {Trouble::kDeviceHanging, in_flight_.front()};
+  if (!in_flight_.empty() && rt::now() - in_flight_.front().oldest_since >= kShortestHang)
+    oldest = {Trouble::kDeviceHanging, in_flight_.front().oldest_since};
   for (const Kind kind : {kRead, kWrite, kFlush})
     if (failures_[kind].since < oldest.since && failing_since(kind) < oldest.since)
       oldest = {Trouble::kDeviceFailing, failures_[kind].since};

@@ -1,7 +1,7 @@
 // RetryingDevice turns an outage of the device into a pause, and tells NodeHealth about it.
 //
-// A request that fails with kIo is repeated for up to `longest_request`. A repeated write needs a
-// valid lease. A media error is returned at once, as kIo. A repeated flush does not restore what
+// A request that fails with kIo is repeated for up to `longest_request`. A write needs a valid
+// lease. A media error is returned at once, as kIo. A repeated flush does not restore what
 // the failed one has lost: failed_flushes() tells the caller to write that again.
 //
 // Many devices report a bad block as plain EIO. The device therefore counts as failing only while
@@ -23,6 +23,7 @@ class RetryingDevice final : public block::Device, public HealthSensor {
   struct Hooks {                  // only the last may block
     std::function<bool()> ended;  // the epoch
     std::function<Time()> lease_deadline;
+    std::function<Nanos()> longest_ttl;  // of any node
     // The node is about to be fenced. Its requests wait for that, because the next epoch can store
     // data that an error would discard.
     std::function<bool()> gives_way;
@@ -30,16 +31,14 @@ class RetryingDevice final : public block::Device, public HealthSensor {
     std::function<bool()> write_soon;    // causes a harmless write; false if the node is stopping
     std::function<bool()> is_same_disk;  // another one may have taken its place during the outage
   };
-  struct Limits {
-    Nanos ttl{}, longest_request{};
-  };
-  RetryingDevice(block::Device& device, Limits limits) : device_(device), limits_(limits) {}
+  RetryingDevice(block::Device& device, Nanos longest_request)
+      : device_(device), longest_request_(longest_request) {}
 
   // Until this call, each request has one attempt.
   void start(Hooks hooks) { hooks_ = std::move(hooks); }
 
   Result<void> read(std::uint64_t offset, std::span<std::byte> into) override;
-  // `options.not_after` limits the first attempt, and the lease each later one.
+  // `options.not_after`, if set, limits the first attempt. Any other waits for a lease.
   Result<void> write(std::uint64_t offset, std::span<const std::span<const std::byte>> pieces,
                      const block::WriteOptions& options = {}) override;
   Result<void> flush() override;
@@ -66,8 +65,13 @@ class RetryingDevice final : public block::Device, public HealthSensor {
     Time since = Time::max(), last = Time::min();
     Time last_success = Time::min();
   };
+  struct Sent {
+    Time at;
+    Time oldest_since;  // a long queue that advances is no hang
+  };
   class InFlight;
 
+  Result<void> await_lease() const;
   Result<void> repeat(Request request, Result<void> result, const Send& send);
   Result<void> send_again(Request request, bool in_blocks, const Send& send);
   template <class Attempt>
@@ -76,12 +80,10 @@ class RetryingDevice final : public block::Device, public HealthSensor {
   Time failing_since(Kind kind) const;
 
   block::Device& device_;
-  const Limits limits_;
+  const Nanos longest_request_;
   Hooks hooks_;
   std::array<Failures, kKinds> failures_;
-  // The oldest attempt comes first. Its time is when it became the oldest, so that a long queue
-  // that advances is no hang.
-  std::list<Time> in_flight_;
+  std::list<Sent> in_flight_;       // the oldest attempt comes first
   std::deque<Request> bad_ranges_;  // have failed for `longest_request` on a working device
 };
 

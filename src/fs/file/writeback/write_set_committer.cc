@@ -80,7 +80,9 @@ Result<void> WriteSetCommitter::commit(const InodeRef& inode, WriteSet& set, Nan
   }
   d_.cache.keep_edges(inode, set);
   if (set.whole) data.receipts.note_whole(set.round);
-  d_.uncommitted.add(*inode, set, cut, bounds.new_size, kind);
+  // After a failed flush, the whole set is dirty again, and a rejoin finds it there.
+  if (!bounds.failed || !set.write_again)
+    d_.uncommitted.add(*inode, set, cut, bounds.new_size, kind);
   d_.buffer.end_write_set(inode, set);
   if (reports_error) return Reason::kIo;
   return incomplete ? Reason::kRetry : Result<void>();
