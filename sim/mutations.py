@@ -127,7 +127,7 @@ MUTATIONS = [
      "  while (!valid()) {\n",
      "  while (false) {\n"),
     ("pages kept past the deadline", "src/fs/lifecycle/lease_monitor.cc",
-     "      if (std::exchange(invalidation_due_, false)) d_.lifecycle.spawn(invalidate);\n",
+     "          invalidate();\n",
      ""),
     ("commits without the epoch", "src/meta/commit_stream.cc",
      "  txn.failure.clear();\n  txn.compares.push_back(guard.compare());\n",
@@ -787,8 +787,10 @@ LATE_HOST_MUTATIONS = [
     ("reboot: no grace period", "src/cluster/fencing/earlier_epochs.cc", "reboot.last, grace_)", "reboot.last, {})",
      "ARebootIsProof"),
     ("reboot: proves all earlier epochs", JOIN, "{node, beat.proven_from,", "{node, Epoch{1},", "ARebootProvesNothing"),
-    ("reboot: a discard needs no lease", "src/cluster/health/retrying_device.cc", "hooks_.ended && rt::now() >=",
-     "false && rt::now() >=", "ADiscardWaits"),
+    ("reboot: a discard needs no lease", "src/cluster/health/retrying_device.cc",
+     "if (hooks_.ended) ETCFS_CHECK", "if (false) ETCFS_CHECK", "AWriteOrDiscardWaits"),
+    ("reboot: a writer keeps its pin", "src/fs/file/space_admission.cc", "host_.release_awaits_pins(file)",
+     "file == Ino{}", "AWriteThatWaitsForThatSpace"),
     ("pr: the grace period replaces the fence", "src/cluster/membership_ended.cc", "may_queue ?",
      "may_queue && false ?", "AQueuedWrite"),
     ("pr: earlier epochs are not verified", "src/cluster/reservation_agent.cc",
@@ -797,6 +799,16 @@ LATE_HOST_MUTATIONS = [
      "TheFormerHost"),
 ]
 add_directed(LATE_HOST_MUTATIONS, "scenario_test LateHost")
+add_directed([
+    ("health: an error without a lease", "src/cluster/health/retrying_device.cc",
+     " || rt::now() >= hooks_.lease_deadline()) return false", ") return false", "LossOfBoth"),
+    ("health: a failed flush cannot be repeated", "src/fs/file/writeback/write_set_committer.cc",
+     "if (!bounds.failed || !set.write_again)", "if (true)", "LossOfBoth"),
+], "scenario_test Health")
+add_directed([
+    ("stall: a mapped page keeps the family", "src/fs/kernel/release_gate.cc", "rt::now() >= stalled_at",
+     "rt::now() >= stalled_at + 1h", "AMappedPage"),
+], "scenario_test SickPeer")
 add_directed([
     ("rename: the kernel has moved the same directory", "src/fs/kernel/name_requests.cc",
      "k_.references.note_misplaced(ino);", "(void)ino;", "ADirectoryThatWasReplaced"),

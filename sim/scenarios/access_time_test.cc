@@ -144,5 +144,23 @@ TEST(AccessTimes, AnUpdateThatAFenceDiscardsIsNoLoss) {
   });
 }
 
+TEST(AccessTimes, ALostLockDoesNotCoverAnUpdate) {
+  with_relatime([](Mount& a, Mount& b) {
+    constexpr fs::LockRequest kLock{.type = fs::LockRequest::Type::kWrite, .owner = 1};
+    a.as_process(a.processes().fork(0),
+                 [&] { EXPECT_EQ(a.lock(a.open("lock", O_RDWR | O_CREAT), kLock), 0); });
+    EXPECT_EQ(a.syncfs(), 0);
+    a.kv().set_partitioned(true);
+    a.as_process(a.processes().fork(0), [&] {
+      EXPECT_EQ(a.write(a.open("f", O_WRONLY), 0, "new"), 0);
+      a.open("f", O_RDONLY);
+    });
+    EXPECT_EQ(b.lock(b.open("lock", O_RDWR), kLock, /*wait=*/true), 0);
+    a.kv().set_partitioned(false);
+    a.await_rejoin(1);
+    EXPECT_EQ(b.get("f"), "new");
+  });
+}
+
 }  // namespace
 }  // namespace etcfs::sim

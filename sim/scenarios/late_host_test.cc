@@ -131,15 +131,18 @@ TEST_F(LateHost, NewBlocksAreNotWrittenWithoutALease) {
   });
 }
 
-TEST_F(LateHost, ADiscardWaitsForTheLease) {
+TEST_F(LateHost, AWriteOrDiscardWaitsForTheLease) {
   play({}, [&] {
-    cluster::RetryingDevice device(boot("a").device(), {3s, 30s});
+    cluster::RetryingDevice device(boot("a").device(), 30s);
     const Time fenced = rt::now() + 60s;
     device.start({.ended = [fenced] { return rt::now() >= fenced; },
                   .lease_deadline = [] { return Time{}; }});
     const Result<void> discarded = device.discard(128 * kMiB, 4 * kMiB);
     ASSERT_FALSE(discarded);
     EXPECT_EQ(discarded.error(), Reason::kFenced);
+    const block::Buffer block = block::Buffer::allocate(kBlockBytes);
+    const std::span<const std::byte> piece(block.data(), kBlockBytes);
+    EXPECT_FALSE(device.write(128 * kMiB, {&piece, 1}));
   });
 }
 
@@ -204,6 +207,24 @@ TEST_F(LateHost, WritesWaitForTheSpaceOfARebootedHost) {
       EXPECT_EQ(a.fsync(file), 0);
       a.close(file);
     });
+}
+
+TEST_F(LateHost, AWriteThatWaitsForThatSpaceLetsGoOfItsFile) {
+  play({.in_place = false, .device_bytes = 16 * kMiB}, [&] {
+    mark_and_crash();
+    Mount &a = boot("a"), &b = boot("b");
+    const File file = a.open("new", O_CREAT | O_RDWR);
+    rt::Future<int> written;
+    a.spawn([&] { written.set(a.write(file, 0, filled('3'))); });
+    for (int i = 0; i < 5; ++i) {
+      rt::sleep_for(1s);
+      const Time begin = rt::now();
+      b.put("new", "");
+      EXPECT_LT((rt::now() - begin) / 1ms, 1500);
+    }
+    EXPECT_EQ(written.get(), 0);
+    a.close(file);
+  });
 }
 
 TEST_F(LateHost, AQueuedWriteNeverFollowsATakeover) {

@@ -803,6 +803,7 @@ TEST(Rejoin, AFailedDescriptorCountsAtTheNextRejoinOnly) {
     EXPECT_EQ(p.a.write(p.data, 0, "new"), 0);
     p.b.put("d/data", "by b");
     p.heal();
+    p.a.restart();
     EXPECT_EQ(p.a.write(p.open_as(late, "d/data"), 0, "new"), EIO);
     p.lock_as(early, "e/early");
     p.lock_as(late, "e/late");
@@ -828,6 +829,20 @@ TEST(Rejoin, ABarredProcessGivesUpTheLocksThatOnlyItHolds) {
     EXPECT_EQ(p.a.processes().stopped(), Pids{worker});
     EXPECT_EQ(p.b.lock(p.b.open("e/own", O_RDWR), kExclusive), 0);
     EXPECT_EQ(p.b.lock(p.b.open("e/shared", O_RDWR), kWholeFlock), EWOULDBLOCK);
+  });
+}
+
+TEST(Rejoin, ABarredProcessCannotMapTheDescriptorThatItSharesWithItsParent) {
+  with_pair([](Pair& p) {
+    p.a.processes().use_eio();
+    const Pid server = p.fork();
+    const File lock = p.open_as(server, "d/lock");
+    p.as(p.fork(server), [&] { return p.a.lock(lock, kExclusive); });
+    p.cut();
+    p.lock_on_b(kExclusive);
+    p.heal();
+    p.as(server, [&] { return p.a.write(lock, 0, "pid"); });
+    EXPECT_EQ(p.a.write({lock.ino}, 0, "map", {.writeback = true}), EIO);
   });
 }
 

@@ -4,6 +4,7 @@
 #include <deque>
 
 #include "sim/fakes/sim_device.h"
+#include "sim/fakes/sim_kernel_cache.h"
 #include "sim/scenarios/forward_fixture.h"
 
 namespace etcfs::sim {
@@ -329,6 +330,35 @@ TEST(SickPeer, AStalledDeletionDoesNotKeepTheDirectory) {
     rt::sleep_for(3s);
     rt::Group processes(rt::Runtime::current(), "rm");
     processes.spawn([&] { EXPECT_EQ(sick.unlink("temporary"), 0); });
+    rt::sleep_for(1s);
+    const Time began = rt::now();
+    EXPECT_EQ(other.unlink("kept"), 0);
+    EXPECT_LT((rt::now() - began) / 1ms, 1000);
+    sick.device().set_path(DevicePath::kWorking);
+    processes.wait();
+  });
+}
+
+TEST(SickPeer, AMappedPageThatWaitsForAFullBufferDoesNotKeepTheDirectory) {
+  const auto configure = [](daemon::NodeConfig& config) { config.fs.dirty_bytes = kMiB; };
+  scenario({.configure = configure}, [](Cluster& cluster) {
+    Mount &sick = cluster.mount("a"), &other = cluster.mount("b");
+    for (const char* name : {"kept", "mapped"}) sick.put(name, std::string(kBlockBytes, 'o'));
+    EXPECT_EQ(sick.mkdir("d"), 0);
+    const File awaited = other.open("mapped", O_RDONLY), file = sick.open("mapped", O_RDWR);
+    EXPECT_EQ(sick.write(file, 0, "o"), 0);
+    EXPECT_EQ(sick.syncfs(), 0);
+    sick.kernel().on_writeback([&](Ino ino, std::uint64_t offset, const std::string& bytes) {
+      EXPECT_EQ(sick.write({ino}, offset, bytes, {.writeback = true}), 0);
+    });
+    sick.kernel().took_pages(file.ino, 0, sick.read({file.ino, file.handle}, 0, kBlockBytes),
+                             false);
+    EXPECT_TRUE(sick.kernel().store(file.ino, 0, std::string(kBlockBytes, 'n')));
+    sick.device().set_path(DevicePath::kQueueing);
+    sick.put("d/large", std::string(kMiB, 'x'));
+    rt::sleep_for(3s);
+    rt::Group processes(rt::Runtime::current(), "reader");
+    processes.spawn([&] { EXPECT_EQ(other.read(awaited, 0, 2), "nn"); });
     rt::sleep_for(1s);
     const Time began = rt::now();
     EXPECT_EQ(other.unlink("kept"), 0);

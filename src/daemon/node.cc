@@ -52,8 +52,7 @@ struct Node::Impl {
   meta::Keys keys;
   cluster::EtcdLink link{kv, keys, config.membership.ttl};
   meta::PacedKv paced_kv{link, budget};
-  cluster::RetryingDevice device{registered,
-                                 {config.membership.ttl, config.membership.longest_request}};
+  cluster::RetryingDevice device{registered, config.membership.longest_request};
   fs::FamilyContentsLoader grant_loader{keys};
   meta::Super super;
   std::unique_ptr<cluster::Membership> membership;
@@ -369,6 +368,7 @@ struct Node::Impl {
     device.start(
         {.ended = [this] { return fenced; },
          .lease_deadline = [this] { return membership->deadline(); },
+         .longest_ttl = [this] { return membership->health().longest_ttl(); },
          .gives_way = [this] { return membership->health().has_lost_device(); },
          .read_only = config.fs.read_only,
          .write_soon = [this] { return stamper->stamp_soon(); },
@@ -465,6 +465,7 @@ std::shared_ptr<fs::EndedEpoch> Node::retire() {
 Result<void> Node::stop() { return impl_->stop(); }
 void Node::on_fenced(std::function<void()> fn) { impl_->fenced_fn = std::move(fn); }
 bool Node::fenced() const { return impl_->fenced; }
+bool Node::is_suspending() const { return impl_->fs && impl_->fs->is_suspending(); }
 Time Node::proven_until() const {
   return impl_->membership ? impl_->membership->deadline() : Time{};
 }

@@ -86,6 +86,7 @@ class Node {
   std::shared_ptr<fs::EndedEpoch> retire();
   void on_fenced(std::function<void()> fn);  // before start(); runs once, must not block
   bool fenced() const;
+  bool is_suspending() const;  // see fs::LeaseMonitor
   Time proven_until()
       const;  // Membership::deadline(), also while it starts; Time{}: nothing is proven
 

@@ -148,7 +148,8 @@ struct Components : private FileHost {
                                hints,    cache,        damage,  opens, family_numbers,
                                loader,   prefetcher,   escrow,  access};
   ForcedSync forced_sync{{d.stream, io, cache, opens}};
-  OperationRunner runner{{d.stream, lifecycle, lease, attempts, forced_sync, options.sync}};
+  OperationRunner runner{
+      {d.stream, d.space, lifecycle, lease, attempts, forced_sync, options.sync}};
   MountPoint mount_point{{d.keys, lifecycle, lease, reader, cache, attempts}};
   StepAuthors step_authors{d.stream};
   const RecordStore authored_store{d.keys, d.stream, &quota, &unmap_hints, &step_authors};
@@ -223,8 +224,9 @@ struct Components : private FileHost {
   AttributeOps attribute_ops{{coherence, attribute_body, data_body, lease, opens, reply_cache,
                               runner, mount_point, opener, forwarding}};
   XattrOps xattr_ops{{coherence, attribute_body, reply_cache, runner, mount_point, forwarding}};
+  InodeWriter unauthored_writer{{d.locks, store, io, hints}};  // no lost lock covers its steps
   AccessTimes access_times{{coherence, d.locks, d.membership, d.space, lifecycle, cache, limits,
-                            opens, runner, writer, routes, options}};
+                            opens, runner, unauthored_writer, routes, options}};
 
   // data/
   Mover mover{{d.keys, d.guard, d.stream, d.membership, d.space, io, lifecycle, lease, reader,
@@ -280,6 +282,9 @@ struct Components : private FileHost {
   Result<void> may_change(VolumeId id) const override { return access.may_change(id); }
   bool try_pin(InodeState& inode) override { return cache.try_pin(inode); }
   void unpin(InodeState& inode) override { cache.unpin(inode); }
+  bool release_awaits_pins(Ino ino) const override {
+    return cache.file_lock(ino) != LockMode::kExclusive;
+  }
   void report_damaged_extents(const std::string& key, Ino ino) override {
     damage.report(key, "missing or invalid extents", ino);
   }

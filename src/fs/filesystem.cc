@@ -46,7 +46,6 @@ void Filesystem::retire(EndedEpoch& ended) {
   ended.places = impl_->status.places_of(uncommitted_inodes());
   impl_->recovery.retire(ended);
   ended.step_authors = impl_->step_authors.all();
-  ended.old_failures = impl_->stopper.old_failures();
   std::set<Ino> locked;
   for (const LegacyLock& lock : ended.legacy.locks) locked.insert(lock.ino);
   ended.places.merge(impl_->status.places_of({locked.begin(), locked.end()}));
@@ -58,6 +57,8 @@ void Filesystem::inherit(const Legacy& legacy) {
 }
 
 std::vector<Effect> Filesystem::unanswered() const { return impl_->reply_cache.unanswered(); }
+
+bool Filesystem::is_suspending() const { return impl_->lease.is_suspending(); }
 
 void Filesystem::drop_noted_pages() { impl_->coherence.invalidate_inherited_pages(); }
 

@@ -84,6 +84,7 @@ class Filesystem {
   // `ended`.
   void retire(EndedEpoch& ended);
   std::vector<Effect> unanswered() const;
+  bool is_suspending() const;  // see LeaseMonitor
   // Blocks until the kernel has no page any more that note_pages() has named.
   void drop_noted_pages();
   std::vector<OpenDescriptor> open_descriptors() const;

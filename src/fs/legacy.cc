@@ -37,7 +37,8 @@ MemoryFile::Record record_of(const OpenDescriptor& o) {
               std::uint64_t{o.unlocked} << (kFlagsBits + 3) |
               std::uint64_t{o.failed} << (kFlagsBits + 4) |
               std::uint64_t{o.holders_pending} << (kFlagsBits + 5) |
-              std::uint64_t{o.stops_holders} << (kFlagsBits + 6)};
+              std::uint64_t{o.stops_holders} << (kFlagsBits + 6) |
+              std::uint64_t{o.new_failure} << (kFlagsBits + 7)};
 }
 
 MemoryFile::Record record_of(const Effect& e) { return {e.request, e.ino.v, e.handle, e.value}; }
@@ -100,6 +101,7 @@ void merge_doubles(std::vector<OpenDescriptor>& open) {
     open[n - 1].failed = open[n - 1].failed || o.failed;
     open[n - 1].stops_holders = open[n - 1].stops_holders || o.stops_holders;
     open[n - 1].holders_pending = open[n - 1].holders_pending || o.holders_pending;
+    open[n - 1].new_failure = open[n - 1].new_failure || o.new_failure;
   }
   open.resize(n);
 }
@@ -138,7 +140,8 @@ Legacy legacy_of(const MemoryFile& file) {
                         .unlocked = (r[2] >> (kFlagsBits + 3) & 1) != 0,
                         .failed = (r[2] >> (kFlagsBits + 4) & 1) != 0,
                         .stops_holders = (r[2] >> (kFlagsBits + 6) & 1) != 0,
-                        .holders_pending = (r[2] >> (kFlagsBits + 5) & 1) != 0});
+                        .holders_pending = (r[2] >> (kFlagsBits + 5) & 1) != 0,
+                        .new_failure = (r[2] >> (kFlagsBits + 7) & 1) != 0});
   });
   merge_doubles(out.open);
   file.each(Table::kPages, [&](const MemoryFile::Record& r) { out.pages.push_back(Ino{r[0]}); });

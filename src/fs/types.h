@@ -150,6 +150,7 @@ struct OpenDescriptor {
   bool failed = false;           // it changes nothing any more
   bool stops_holders = false;    // it lost a lock, so its processes change nothing any more
   bool holders_pending = false;  // they have yet to be found
+  bool new_failure = false;      // it has failed since the end of the last rejoin
   std::int32_t opener = 0;       // a thread; not journaled
   Time opened{};
 };

@@ -6,6 +6,7 @@ import subprocess
 
 import testbed
 from ctl_case import CtlCase
+from test_event_loop import Program
 from testbed import sickness
 
 
@@ -57,6 +58,23 @@ class SickNode(CtlCase):
             self.eventually(("fenced", "device-failing"), self.listed)
         self.assertEqual(0, writer.wait())
         self.assertEqual(b"data", (self.a / "late").read_bytes())
+
+    def test_a_mapped_page_that_waits_for_the_device_keeps_no_other_file_cached(self):
+        self.mount("--longest-request", "3s")
+        for name in ("mapped", "read"):
+            (self.a / name).write_bytes(b"1" * (1 << 20))
+        mapped = self.x / "mapped"
+        mapper = self.enterContext(Program(mapped, "m.write(b'2')", "m = mmap.mmap(fd, 4096); m[0]", os.O_RDWR))
+        writer = self.enterContext(Program(mapped, "os.pwrite(fd, b'2', 1 << 19 | 5)", "", os.O_WRONLY))
+        reader = self.enterContext(Program(self.x / "read", "os.pread(fd, 1, 0)", "os.read(fd, 1)"))
+        self.bed.ctl("sync", self.x)
+        with self.path.held_at("hang"):
+            writer.ask()  # keeps the file's buffer locked while it reads the rest of the block
+            mapper.ask().answer()
+            self.eventually(("fenced", "device-hanging"), self.listed)
+            (self.a / "read").write_bytes(b"2")
+            reader.ask()
+        self.assertEqual("b'2'", reader.answer())
 
     def test_a_node_with_late_replies_is_fenced(self):
         self.mount()

@@ -54,20 +54,20 @@ Result<void> Daemon::start() {
   return start_session();
 }
 
-// As in fs::LeaseMonitor.
 Time Daemon::pages_valid_until() const {
   if (d_.handover.predecessor()) return inherited_pages_.valid_until();
-  return stale_pages_ ? Time{} : member_.proven_until() - d_.config.ttl / 4;
+  return stale_pages_ ? Time{} : member_.proven_until() - cluster::suspension_margin(d_.config.ttl);
 }
 
 // For a successor and for the mount guard. While this fiber runs, the watchdog does not expire,
-// because this process then invalidates the kernel's caches itself.
+// because this process then invalidates the kernel's caches itself. That can stop at a mapped page
+// whose writeback waits for the device, so the guard helps if it takes long.
 void Daemon::publish_lease() {
   const Nanos interval = d_.config.ttl / 16;
   for (;;) {
     if (member_.node()) d_.handover.note_proof(member_.proven_until());
     const Time begin = rt::now(), expiry = std::max(pages_valid_until(), begin + 2 * interval);
-    d_.frontend.set_watchdog(expiry);
+    if (!member_.node() || !member_.node()->is_suspending()) d_.frontend.set_watchdog(expiry);
     rt::sleep_for(interval);
     if (rt::now() >= expiry && d_.state.phase() == Phase::kServing)
       ETCFS_LOG_WARN("the serving process was stopped or blocked",

@@ -6,6 +6,7 @@
 #include <algorithm>
 
 #include "base/log.h"
+#include "cluster/margin.h"
 #include "daemon/lifecycle/cluster_member.h"
 
 namespace etcfs::daemon {
@@ -14,7 +15,10 @@ class InheritedPages {
  public:
   InheritedPages(Nanos ttl, const Handover& handover, const ClusterMember& member,
                  Frontend& frontend)
-      : margin_(ttl / 4), handover_(handover), member_(member), frontend_(frontend) {}
+      : margin_(cluster::suspension_margin(ttl)),
+        handover_(handover),
+        member_(member),
+        frontend_(frontend) {}
 
   // The body of a fiber.
   void invalidate_when_due() {

@@ -27,6 +27,7 @@ class FileHost {
   // released; the release then flushes the file itself.
   virtual bool try_pin(InodeState& inode) = 0;
   virtual void unpin(InodeState& inode) = 0;
+  virtual bool release_awaits_pins(Ino) const { return false; }  // of a writer
   virtual void report_damaged_extents(const std::string& key, Ino ino) = 0;
   virtual void report_damaged_data(Ino ino, const std::string& mismatch) = 0;
 

@@ -4,6 +4,7 @@
 #include <mutex>
 
 #include "base/log.h"
+#include "rt/cancel.h"
 #include "rt/wait_account.h"
 
 namespace etcfs::fs {
@@ -69,19 +70,22 @@ Result<void> SpaceAdmission::try_reserve(const InodeRef& inode, SpaceDemand dema
   const std::uint64_t required =
       std::max(demand.blocks, grows ? growth + space_.overwrite_reserve() : 0);
   const std::uint64_t headroom = required - demand.blocks;
-  if (demand.blocks >= kLargeBlocks) ETCFS_CHECK(fail_if_full(required));
+  if (demand.blocks >= kLargeBlocks)
+    ETCFS_CHECK(fail_if_full(inode->ino, required, demand.patience));
   if (waiting_.empty() && !space_.handing_over()) {
     const Result<void> reserved = space_.reserve_without_asking(demand.blocks, headroom);
     if (!no_space(reserved)) return reserved;
   }
   // Growth that must fail neither delays overwrites nor takes the reserve from the node using it.
-  if (grows) ETCFS_CHECK(fail_if_full(required));
-  ETCFS_CHECK(reserve_in_turn(inode, required, !grows));
+  if (grows) ETCFS_CHECK(fail_if_full(inode->ino, required, demand.patience));
+  ETCFS_CHECK(reserve_in_turn(inode, required, !grows, demand.patience));
   space_.unreserve(headroom);
   return {};
 }
 
-Result<void> SpaceAdmission::fail_if_full(std::uint64_t blocks) {
+Result<void> SpaceAdmission::fail_if_full(Ino file, std::uint64_t blocks,
+                                          SpaceDemand::Patience patience) {
+  using enum SpaceDemand::Patience;
   ETCFS_TRY(const bool enough, space_.cluster_has_free(blocks));
   if (enough) return {};
   const rt::WaitScope wait_scope(rt::WaitCause::kSpace);
@@ -90,13 +94,16 @@ Result<void> SpaceAdmission::fail_if_full(std::uint64_t blocks) {
     const bool returning = space_.arenas_returning();
     ETCFS_TRY(const bool enough_now, space_.cluster_has_free(blocks));
     if (enough_now) return {};
-    if (!returning) return Reason::kNoSpace;
+    if (!returning || patience == kNone) return Reason::kNoSpace;
+    if (patience == kUnlimited) continue;
+    if (rt::cancelled()) return Reason::kInterrupted;
+    if (host_.release_awaits_pins(file)) return Reason::kNoSpace;
   }
 }
 
 // Later writers queue behind this one, so they cannot use up what it has collected.
 Result<void> SpaceAdmission::reserve_in_turn(const InodeRef& inode, std::uint64_t blocks,
-                                             bool flush_first) {
+                                             bool flush_first, SpaceDemand::Patience patience) {
   const rt::WaitScope wait_scope(rt::WaitCause::kSpace);
   const Enqueued enqueued(waiting_, inode);
   const std::lock_guard turn(turn_);
@@ -107,7 +114,7 @@ Result<void> SpaceAdmission::reserve_in_turn(const InodeRef& inode, std::uint64_
     wait_for_handover();
     const Result<void> reserved = space_.reserve(blocks);
     if (!no_space(reserved)) return reserved;
-    ETCFS_CHECK(fail_if_full(blocks));
+    ETCFS_CHECK(fail_if_full(inode->ino, blocks, patience));
     rt::sleep_for(std::min<Nanos>(kMaxBackoff, kSpacePollInterval * attempt * attempt));
   }
   ETCFS_LOG_WARN(

@@ -19,6 +19,10 @@ struct SpaceDemand {
   std::uint64_t blocks = 0;    // to reserve
   std::uint64_t growth = 0;    // how many of them fill holes; each of the others frees an old block
   bool frees_nothing = false;  // unless a snapshot keeps those
+  // How long to wait for the arenas of a rebooted host. A forwarded write can return to its sender,
+  // and a program's call can start again. The kernel writes a mapped page only once.
+  enum class Patience { kNone, kUntilRelease, kUnlimited };
+  Patience patience = Patience::kUntilRelease;
 };
 
 class SpaceAdmission {
@@ -37,8 +41,9 @@ class SpaceAdmission {
 
  private:
   Result<void> try_reserve(const InodeRef& inode, SpaceDemand demand);
-  Result<void> fail_if_full(std::uint64_t blocks);
-  Result<void> reserve_in_turn(const InodeRef& inode, std::uint64_t blocks, bool flush_first);
+  Result<void> fail_if_full(Ino file, std::uint64_t blocks, SpaceDemand::Patience patience);
+  Result<void> reserve_in_turn(const InodeRef& inode, std::uint64_t blocks, bool flush_first,
+                               SpaceDemand::Patience patience);
   void wait_for_handover();
 
   block::Space& space_;

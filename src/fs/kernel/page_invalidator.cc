@@ -32,16 +32,22 @@ struct PageInvalidator::Running {
   const std::vector<Ino>& inodes;
 };
 
-void PageInvalidator::invalidate(const std::vector<Ino>& inodes) {
+bool PageInvalidator::invalidate(const std::vector<Ino>& inodes,
+                                 const std::function<bool()>& give_up) {
   const Running in_progress(*this, inodes);
-  for (;;) {
+  for (bool given_up = false; !given_up;) {
     const LockedPages locked = locked_pages(inodes);
     TaskSet tasks = d_.pending.tasks(d_.lifecycle), perhaps = d_.pending.tasks(d_.lifecycle);
     start_files(inodes, locked, tasks);
     for (const auto& [ino, ranges] : locked) start_possibly_locked(ino, ranges, perhaps);
     perhaps.wait_for(kUnlockedTimeout);
-    if (wait_unless(tasks, [&] { return locked_pages(inodes) != locked; })) return;
+    const auto changed = [&] {
+      given_up = give_up && give_up();
+      return given_up || locked_pages(inodes) != locked;
+    };
+    if (wait_unless(tasks, changed)) return true;
   }
+  return false;
 }
 
 bool PageInvalidator::is_invalidating(Ino ino) const {

@@ -32,8 +32,9 @@ class PageInvalidator {
   };
   explicit PageInvalidator(const Deps& deps) : d_(deps) {}
 
-  // Whole files, in ascending order.
-  void invalidate(const std::vector<Ino>& inodes);
+  // Whole files, in ascending order. While the kernel takes long, it keeps asking `give_up`, and
+  // returns false if that agrees.
+  bool invalidate(const std::vector<Ino>& inodes, const std::function<bool()>& give_up = {});
   // Makes the kernel write back the dirty mapped pages of sorted files. The caller holds no pin.
   void launder(const std::vector<Ino>& inodes);
   // The pages that a byte range covers completely. A WRITE makes those readable before its reply.

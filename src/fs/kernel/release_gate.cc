@@ -78,17 +78,33 @@ void ReleaseGate::invalidate_files(FamilyState& fam, const LockRelease& release,
                                    DirtyFiles& dirty) {
   for (fam.kernel.reads.passes_ = 0;; fam.kernel.reads.passes_++) {
     const LeavingFiles files = leaving(fam, release);
-    std::vector<Ino> inodes;
-    for (InodeState* file : with_copies(files)) {
-      KernelCopies::take_copies(*file);
-      inodes.push_back(file->ino);
-    }
-    std::sort(inodes.begin(), inodes.end());
-    if (!inodes.empty()) d_.pages.invalidate(inodes);
+    if (!invalidate_copies(fam, release, dirty, with_copies(files))) continue;
     dirty.write_back(fam, release, files);
     d_.copies.wait_until_idle();
     if (with_copies(leaving(fam, release)).empty()) return;
   }
+}
+
+// The writeback of a mapped page may wait for a stalled device. Returns false if files have been
+// withheld for that reason, which leaves the copies of all.
+bool ReleaseGate::invalidate_copies(FamilyState& fam, const LockRelease& release, DirtyFiles& dirty,
+                                    const std::vector<InodeState*>& files) {
+  if (files.empty()) return true;
+  std::vector<Ino> inodes;
+  for (InodeState* file : files) {
+    KernelCopies::take_copies(*file);
+    inodes.push_back(file->ino);
+  }
+  std::sort(inodes.begin(), inodes.end());
+  const FileModes withheld = release.withheld;
+  const Time stalled_at = rt::now() + kDevicePatience;
+  const auto narrowed = [&] {
+    if (rt::now() >= stalled_at) dirty.note_stall(fam);
+    return release.withheld != withheld;
+  };
+  if (d_.pages.invalidate(inodes, std::ref(narrowed))) return true;
+  for (InodeState* file : files) d_.copies.note_pages(*file);
+  return false;
 }
 
 void ReleaseGate::finish_files(FamilyState& fam, const LockRelease& release, DirtyFiles& dirty) {

@@ -59,6 +59,8 @@ class ReleaseGate {
  private:
   void drain_reads(FamilyState& fam, const LockRelease& release, DirtyFiles& dirty);
   void invalidate_files(FamilyState& fam, const LockRelease& release, DirtyFiles& dirty);
+  bool invalidate_copies(FamilyState& fam, const LockRelease& release, DirtyFiles& dirty,
+                         const std::vector<InodeState*>& files);
   void finish_files(FamilyState& fam, const LockRelease& release, DirtyFiles& dirty);
   LeavingFiles leaving(const FamilyState& fam, const LockRelease& release) const;
   // Those whose copies in the kernel must go.

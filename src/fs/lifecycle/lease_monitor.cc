@@ -3,6 +3,7 @@
 #include <utility>
 
 #include "base/log.h"
+#include "cluster/margin.h"
 #include "rt/cancel.h"
 #include "rt/wait_account.h"
 
@@ -44,7 +45,12 @@ void LeaseMonitor::run(const std::function<void()>& invalidate) {
     suspended_ = invalidation_due_ = true;
     while (!d_.lifecycle.stopping() && !d_.stream.fenced() && rt::now() >= suspension_start()) {
       // The invalidation may wait for a request that waits for the end of the suspension.
-      if (std::exchange(invalidation_due_, false)) d_.lifecycle.spawn(invalidate);
+      if (std::exchange(invalidation_due_, false))
+        d_.lifecycle.spawn([this, invalidate] {
+          ++invalidations_;
+          invalidate();
+          --invalidations_;
+        });
       rt::sleep_for(kLeasePoll);
     }
     if (d_.stream.fenced()) return;  // the suspension never ends
@@ -65,7 +71,7 @@ void LeaseMonitor::suspend_after_fence() {
 }
 
 Time LeaseMonitor::suspension_start() const {
-  return d_.membership.deadline() - d_.membership.ttl() / 4;
+  return d_.membership.deadline() - cluster::suspension_margin(d_.membership.ttl());
 }
 
 }  // namespace etcfs::fs

@@ -35,6 +35,8 @@ class LeaseMonitor {
   bool serving() const { return valid() && !d_.stream.fenced(); }
   bool healthy() const { return d_.membership.healthy(); }
   bool suspended() const { return suspended_; }
+  // It is suspended, and still invalidating the kernel's caches.
+  bool is_suspending() const { return suspended_ && invalidations_ > 0; }
   // Blocks until valid(). kFenced, kShutdown, kInterrupted, or kTimeout on a soft mount.
   Result<void> wait() const;
   // The error to return for failed I/O, whose real cause may be fencing. Blocks like wait().
@@ -54,6 +56,7 @@ class LeaseMonitor {
   const Deps d_;
   bool suspended_ = false;
   bool invalidation_due_ = false;
+  unsigned invalidations_ = 0;
   rt::Condition wakeup_;
 };
 

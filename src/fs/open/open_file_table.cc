@@ -59,7 +59,9 @@ void OpenFileTable::adopt(const OpenDescriptor& o) {
   file.holders_pending = o.holders_pending;
   file.opener = o.opener;
   file.opened = o.opened;
-  if (o.failed) fail(o.handle, file);
+  file.failed = o.failed;
+  file.new_failure = o.new_failure;
+  if (o.failed || (o.stops_holders && !o.holders_pending)) refuse_mappings(file);
   journal(o.handle, file);
   next_handle_ = std::max(next_handle_, o.handle + 1);
 }
@@ -70,8 +72,7 @@ OpenInfo OpenFileTable::close(Handle handle) {
   const auto inode = inodes_.find(file.mapped().ino);
   inode->second.count(file.mapped().flags, -1);
   inode->second.cached_writers -= writes(file.mapped().flags) && !file.mapped().direct;
-  if (file.mapped().failed && may_map_writable(file.mapped().flags))
-    inode->second.failed_read_writers--;
+  inode->second.refusing_mappings -= file.mapped().refuses_mappings;
   const OpenInfo rest = inode->second;
   if (rest.handles == 0) inodes_.erase(inode);
   return rest;
@@ -236,7 +237,7 @@ void OpenFileTable::discard_refused_pages() {
 
 bool OpenFileTable::refuses_mapped_pages(Ino ino) const {
   const OpenInfo* open = info(ino);
-  return open && open->failed_read_writers > 0;
+  return open && open->refusing_mappings > 0;
 }
 
 std::vector<LockedHandle> OpenFileTable::handles_of(const std::vector<LegacyLock>& locks,
@@ -286,6 +287,7 @@ void OpenFileTable::note_stopped(const StoppedHolders& holders) {
       if (spared) file.unlocked = false;
       if (spared && holders.barred.empty()) file.stops_holders = false;
       if (!spared) fail(handle, file);
+      if (file.stops_holders) refuse_mappings(file);  // a barred process may map it later
       file.lost_owners.clear();
       journal(handle, file);
     }
@@ -307,7 +309,19 @@ Result<void> OpenFileTable::admit_waiter(const ProcessRef& process) {
 
 void OpenFileTable::fail(Handle handle, OpenFile& file) {
   if (std::exchange(file.failed, true)) return;
-  if (may_map_writable(file.flags)) inodes_.at(file.ino).failed_read_writers++;
+  file.new_failure = true;
+  refuse_mappings(file);
+  journal(handle, file);
+}
+
+void OpenFileTable::refuse_mappings(OpenFile& file) {
+  if (may_map_writable(file.flags) && !std::exchange(file.refuses_mappings, true))
+    inodes_.at(file.ino).refusing_mappings++;
+}
+
+void OpenFileTable::note_failure_handled(Handle handle) {
+  OpenFile& file = handles_.at(handle);
+  file.new_failure = false;
   journal(handle, file);
 }
 
@@ -326,6 +340,7 @@ OpenDescriptor OpenFileTable::descriptor_of(Handle handle, const OpenFile& file)
           .failed = file.failed,
           .stops_holders = file.stops_holders,
           .holders_pending = file.holders_pending,
+          .new_failure = file.new_failure,
           .opener = file.opener,
           .opened = file.opened};
 }

@@ -38,7 +38,8 @@ struct OpenFile {
   std::uint64_t errors_seen = 0;
   bool unlocked = false;  // its advisory locks ended with an epoch, which it has yet to report
   bool failed = false;    // it has lost data or a lock, and changes nothing any more
-  bool stops_holders = false, holders_pending = false;  // see OpenDescriptor
+  bool stops_holders = false, holders_pending = false, new_failure = false;  // see OpenDescriptor
+  bool refuses_mappings = false;
   LockOwners lock_owners;  // they have locked through it and have not closed it since
   std::vector<LockedHandle::Owner> lost_owners;  // with stops_holders; empty: unknown
   std::int32_t opener = 0;                       // a thread; 0: unknown
@@ -67,7 +68,7 @@ struct OpenInfo {
 
   std::uint32_t handles = 0, writers = 0;
   std::uint32_t read_writers = 0;  // only these can have a writable shared mapping
-  std::uint32_t failed_read_writers = 0;
+  std::uint32_t refusing_mappings = 0;
   std::uint32_t cached_writers = 0;  // writers that use the page cache
   std::uint32_t user_handles = 0;    // all but the one of InodeRetainer
   std::uint32_t executors = 0;       // opened by execve(2)
@@ -192,6 +193,7 @@ class OpenFileTable {
   void note_lock_loss(const LockedHandle& lock, bool stop_holders);
   std::vector<LockedHandle> lost_locks() const;  // whose holders are or will be stopped
   void note_stopped(const StoppedHolders& holders);
+  void note_failure_handled(Handle handle);
   void note_failed_for(ProcessId process, Handle handle) {
     failed_handles_[process].push_back(handle);
   }
@@ -210,6 +212,7 @@ class OpenFileTable {
   OpenDescriptor descriptor_of(Handle handle, const OpenFile& file) const;
   void journal(Handle handle, OpenFile& file);
   void fail(Handle handle, OpenFile& file);
+  void refuse_mappings(OpenFile& file);
   bool is_incomplete(Ino ino) const { return discarded_.has(ino, Discarded::kIncomplete); }
   void accept_abandoned(Ino ino);
 

@@ -4,7 +4,6 @@
 #include <deque>
 #include <map>
 #include <optional>
-#include <set>
 #include <string>
 #include <vector>
 
@@ -32,7 +31,6 @@ struct EndedEpoch {
   Legacy legacy;
   bool locks_known = true;  // false: the journal had no room for all of them
   LockOrigins lock_origins;
-  std::set<Handle> old_failures;  // see HolderStopper
 
   // The acknowledged changes that may not have committed.
   std::vector<meta::KeptStep> steps;

@@ -43,13 +43,13 @@ bool HolderStopper::run(const StopHolders& stop) {
 std::map<Handle, Ino> HolderStopper::new_failures() const {
   std::map<Handle, Ino> failed;
   for (const auto& [handle, file] : d_.opens.handles())
-    if (file.failed && !old_failures_.contains(handle)) failed.emplace(handle, file.ino);
+    if (file.new_failure) failed.emplace(handle, file.ino);
   return failed;
 }
 
 void HolderStopper::record_failures() {
   const std::map<Handle, Ino> failed = new_failures();
-  for (const auto& [handle, ino] : failed) note_old_failure(handle);
+  for (const auto& [handle, ino] : failed) d_.opens.note_failure_handled(handle);
   if (!d_.processes || failed.empty()) return;
   for (const auto& [handle, sharers] : d_.processes->descriptors(failed))
     for (const ProcessDescriptor& sharer : sharers)

@@ -23,15 +23,12 @@ class HolderStopper {
   };
   explicit HolderStopper(const Deps& deps) : d_(deps) {}
 
-  // The handles that had failed by the end of an earlier rejoin. A process that has taken a lock
-  // since then does not depend on them.
-  const std::set<Handle>& old_failures() const { return old_failures_; }
-  void note_old_failure(Handle handle) { old_failures_.insert(handle); }
   void note_discarded(const Authors& authors);
   // Blocks. False if the holder of some lost lock was not found.
   bool run(const StopHolders& stop);
 
  private:
+  // A process that has taken a lock after an earlier rejoin does not depend on the older ones.
   std::map<Handle, Ino> new_failures() const;
   void record_failures();
   std::set<ProcessId> find_losers() const;
@@ -40,7 +37,6 @@ class HolderStopper {
                   const std::set<ProcessId>& losers) const;
 
   const Deps d_;
-  std::set<Handle> old_failures_;
   std::set<ProcessRef> lost_changes_;
   std::set<std::int32_t> killed_, barred_;
 };

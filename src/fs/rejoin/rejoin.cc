@@ -95,8 +95,6 @@ Rejoin::Rejoin(const Deps& deps, const EndedEpoch& ended)
       versions_(deps.versions, ended.end.value_or(EndedEpoch::End{}).revision),
       locks_(deps.locks, ended, versions_),
       coverage_(deps.processes, deps.opens) {
-  for (const OpenDescriptor& open : ended.legacy.open)
-    if (ended.old_failures.contains(open.handle)) d_.stopper.note_old_failure(open.handle);
   const StepNo committed = ended.end.value_or(EndedEpoch::End{}).committed;
   for (const meta::KeptStep& kept : ended.steps) {
     if (kept.number <= committed) continue;
@@ -268,8 +266,10 @@ Result<void> Rejoin::replay_writes(StepNo before) {
   const auto due = [&] { return before == StepNo{} || writes_[next_write_]->step < before; };
   for (; next_write_ < writes_.size() && due(); ++next_write_) {
     const UncommittedWrite& write = *writes_[next_write_];
-    if (is_forwarded(write)) skipped_.insert(write.file.ino);
-    if (is_forwarded(write)) continue;
+    if (is_forwarded(write)) {
+      skipped_.insert(write.file.ino);
+      continue;
+    }
     update_coverage();
     if (incomplete_.contains(write.file.ino) || coverage_.first_covered(write.authors)) {
       discard(write);

@@ -36,6 +36,7 @@ class OperationRunner {
  public:
   struct Deps {
     meta::CommitStream& stream;
+    const block::Space& space;
     Lifecycle& lifecycle;
     const LeaseMonitor& lease;
     const Attempt::Deps& attempts;
@@ -106,7 +107,7 @@ class OperationRunner {
   // room.
   bool may_find_space(Ino file, Reason failure, unsigned attempt) const {
     constexpr unsigned kAttempts = 3;
-    return failure == Reason::kNoSpace && attempt < kAttempts &&
+    return failure == Reason::kNoSpace && (attempt < kAttempts || d_.space.arenas_returning()) &&
            d_.attempts.cache.file_lock(file) != LockMode::kExclusive;
   }
 

@@ -56,6 +56,7 @@ struct FileWriter::Plan {
   SpaceReservation reservation;
   ClusterPadder::Padding padding;
   bool pads = true;
+  bool forwarded = false;
   bool mapped = false;  // the writeback of stores that a program has made already
   bool remaps = false;  // it changes the extents
 };
@@ -124,6 +125,7 @@ Result<std::uint64_t> FileWriter::write(const InodeRef& inode, std::uint64_t off
   if (offset >= kMaxFileBytes || bytes.size() > kMaxFileBytes - offset) return Reason::kFileTooBig;
   Plan plan(d_.ledger, *inode, offset, offset + bytes.size());
   plan.mapped = mapped;
+  plan.forwarded = admit != nullptr;
   ETCFS_CHECK(check_far_extents(inode, plan.to));
   ETCFS_CHECK(prepare(inode, plan));
 
@@ -315,6 +317,8 @@ std::uint64_t FileWriter::blocks_to_reserve(const InodeState& inode, std::uint64
 
 SpaceDemand FileWriter::demand_of(const InodeState& inode, const Plan& plan) const {
   SpaceDemand demand{.blocks = blocks_to_reserve(inode, plan.first, plan.end)};
+  if (plan.mapped) demand.patience = SpaceDemand::Patience::kUnlimited;
+  if (plan.forwarded) demand.patience = SpaceDemand::Patience::kNone;
   if (plan.old_tail) demand.blocks += blocks_to_reserve(inode, *plan.old_tail, *plan.old_tail + 1);
   for (std::uint64_t b = plan.first; b < plan.end && demand.growth < demand.blocks;) {
     const MapRun run = placed_at(inode, b, plan.end);
