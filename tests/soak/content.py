@@ -96,13 +96,17 @@ def appended_records(name, data):
         at += found.size
 
 
-def read_tree(top):
-    """Maps each relative path to its stat result and its content, which is None for a directory."""
+def read_tree(top, advanced=lambda: None):
+    """Maps each relative path to its stat result and its content, which is None for a directory.
+
+    Calls `advanced` after each entry.
+    """
     tree = {}
     for entry in list(os.scandir(top)):
         tree[entry.name] = (entry.stat(follow_symlinks=False), None if entry.is_dir() else get(entry.path))
+        advanced()
         if entry.is_dir():
-            tree.update({f"{entry.name}/{path}": value for path, value in read_tree(entry.path).items()})
+            tree.update({f"{entry.name}/{path}": value for path, value in read_tree(entry.path, advanced).items()})
     return tree
 
 

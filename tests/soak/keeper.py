@@ -30,6 +30,7 @@ class Keeper(Worker):
     def ctl(self, *args):
         """Returns the output, or raises the error that corresponds to the command's message."""
         done = etcfsctl(*args)
+        self.advanced()
         self.log(f"{' '.join(map(str, args))}: {done.returncode} {done.stderr.strip()}")
         if done.returncode == 0:
             return done.stdout
@@ -74,7 +75,7 @@ class Keeper(Worker):
     def snapshot(self, volume):
         self.ctl("snapshot", "create", self.path(volume), f"s{self.version}")
         name = f"{volume}/.snapshots/s{self.version}"
-        tree = read_tree(self.path(name))
+        tree = read_tree(self.path(name), self.advanced)
         if not self.undisturbed():
             return
         self.snapshots[name] = digest(tree)
@@ -90,7 +91,8 @@ class Keeper(Worker):
             self.wrong("snapshot", f"{name}: {problem}")
 
     def compare(self, name):
-        found = differences({**self.snapshots, **self.clones}[name], digest(read_tree(self.path(name))))
+        tree = read_tree(self.path(name), self.advanced)
+        found = differences({**self.snapshots, **self.clones}[name], digest(tree))
         self.require("snapshot", lambda: not found, lambda: f"{name} has changed: {found}")
 
     def clone(self, origin):
@@ -110,6 +112,7 @@ class Keeper(Worker):
                 os.lseek(fd, at, os.SEEK_SET)
                 content.write_all(fd, new)
                 os.fsync(fd)
+            self.advanced()
             data[at:at + len(new)] = new
             expected[path] = (*expected[path][:2], (len(data), len(data), zlib.crc32(data)))
         self.clones[name] = expected

@@ -139,6 +139,10 @@ class Worker:
             self.progress.busy_since = 0
             self.progress.operations += 1
 
+    def advanced(self):
+        """For an operation of many calls: the bounds on progress apply to each call, not to their sum."""
+        self.progress.busy_since = now()
+
     def insist(self, operation, *args, **options):
         """For a review: without faults, an operation must succeed once the losses have been reported."""
         if not any(self.attempt(operation, *args, **options) for _ in range(len(NODES) * MOST_REPORTS)):
