@@ -795,7 +795,8 @@ TEST(Rejoin, AHolderThatIsNeverStoppedKeepsItsLock) {
 }
 
 TEST(Rejoin, AFailedDescriptorCountsAtTheNextRejoinOnly) {
-  with_pair([](Pair& p) {
+  scenario({.rejoin = true, .journal = true, .operation_limit = 60s}, [](Cluster& cluster) {
+    Pair p(cluster);
     p.add_files({"early", "late"});
     const Pid early = p.fork(), late = p.fork();
     p.open_as(early, "d/data");
