@@ -29,8 +29,13 @@ class Keeper(Worker):
 
     def ctl(self, *args):
         """Returns the output, or raises the error that corresponds to the command's message."""
-        done = etcfsctl(*args)
         self.advanced()
+        self.progress.in_command = True
+        try:
+            done = etcfsctl(*args)
+        finally:
+            self.advanced()
+            self.progress.in_command = False
         self.log(f"{' '.join(map(str, args))}: {done.returncode} {done.stderr.strip()}")
         if done.returncode == 0:
             return done.stdout

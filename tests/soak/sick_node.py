@@ -10,6 +10,7 @@ from testbed import netbed, poll
 WEIGHTS = {"lag": 1, "delay": 2, "mtu": 2, "slow": 1, "outage": 2, "device": 2, "log": 1}
 SLACK_S = 6  # until the node first needs what is broken, and for a busy machine
 LONGEST_OPERATION_S = 15  # on a healthy node, from the fence or the end of the fault
+LONGEST_COMMAND_S = 60  # a snapshot or a clone makes hundreds of requests to etcd, one after another
 
 
 class SickNode:
@@ -91,9 +92,13 @@ class SickNode:
     def _require_progress(self, sick, seconds):
         began = now()
 
-        def waiting():
-            return [worker.name for worker in self.workers
-                    if 0 < worker.progress.busy_since < began and not worker.progress.using[NODES.index(sick)]]
+        def require(limit, commands):
+            def waiting():
+                return [worker.name for worker in self.workers if worker.progress.in_command == commands
+                        and 0 < worker.progress.busy_since < began and not worker.progress.using[NODES.index(sick)]]
 
-        if not poll(lambda: not waiting(), seconds, 0.1):
-            self.state.violation("progress", f"{waiting()} wait on healthy nodes for more than {seconds} s")
+            if not poll(lambda: not waiting(), max(0, began + limit - now()), 0.1):
+                self.state.violation("progress", f"{waiting()} wait on healthy nodes for more than {limit} s")
+
+        require(seconds, commands=False)
+        require(seconds + LONGEST_COMMAND_S - LONGEST_OPERATION_S, commands=True)

@@ -24,6 +24,7 @@ class Killed(OSError):
 class Progress(ctypes.Structure):
     _fields_ = [("using", ctypes.c_bool * len(NODES)),
                 ("busy_since", ctypes.c_double),
+                ("in_command", ctypes.c_bool),  # of etcfsctl
                 ("reviewed", ctypes.c_int),
                 ("operations", ctypes.c_int)]
 
