@@ -8,6 +8,7 @@
 #include "ctl/commands.h"
 #include "ctl/output.h"
 #include "ctl/overview.h"
+#include "ctl/scrub/integrity.h"
 #include "meta/schema/features.h"
 #include "meta/schema/overwrite.h"
 #include "meta/schema/repair_mark.h"
@@ -32,7 +33,8 @@ std::string etcd_line(const Context& context, const Result<meta::Kv::Status>& et
 }
 
 std::string status_json(const Context& context, const Overview& o,
-                        const Result<meta::Kv::Status>& etcd, const backup::BackupAge& backup) {
+                        const Result<meta::Kv::Status>& etcd, const backup::BackupAge& backup,
+                        const Integrity& integrity) {
   Json json;
   json.begin_object()
       .field("fs", context.common.fs_name)
@@ -53,6 +55,11 @@ std::string status_json(const Context& context, const Overview& o,
       .field("revision", static_cast<std::uint64_t>(o.revision.v));
   backup.written ? json.field("last_backup", utc(*backup.written)) : json.null_field("last_backup");
   json.field("recent_backup", backup.recent);
+  json.field("damaged_files", integrity.damaged_files);
+  json.field("metadata_findings", integrity.metadata_findings);
+  integrity.verified ? json.field("last_verified", utc(*integrity.verified))
+                     : json.null_field("last_verified");
+  json.field("unverified_bytes", integrity.unverified_bytes);
   json.begin_array("features");
   for (const auto name : meta::feature_names(o.super.incompatible_features)) json.item(name);
   json.end();
@@ -89,8 +96,10 @@ int status(const Context& context) {
   if (!etcd && etcd.error() != Reason::kAccess) return context.fail_etcd(etcd.error());
   const auto backup = backup::backup_age(context);
   if (!backup) return context.fail_etcd(backup.error());
+  const auto integrity = read_integrity(context);
+  if (!integrity) return context.fail_etcd(integrity.error());
   if (context.common.json) {
-    context.out << status_json(context, *overview, etcd, *backup);
+    context.out << status_json(context, *overview, etcd, *backup, *integrity);
     return report_damage(context, *overview);
   }
   const Overview& o = *overview;
@@ -104,6 +113,7 @@ int status(const Context& context) {
               << fmt::format("features    {}{}\n", fmt::join(features, ", "),
                              features.empty() ? "none" : "")
               << etcd_line(context, etcd) << fmt::format("backup      {}\n", backup->text)
+              << fmt::format("data        {}\n", integrity->text())
               << fmt::format("device      {} in {} arenas of {}, {} owned; overwrite {}\n",
                              human_bytes(o.super.device_blocks * kBlockBytes), o.space.arenas,
                              human_bytes(o.super.arena_blocks * kBlockBytes), o.space.owned_arenas,

@@ -193,6 +193,38 @@ class Checksums(Damage):
         self.assertEqual([0], self.bad_blocks(self.seen / "disk", data))
 
 
+class KnownDamage(Damage):
+    device_size = "320M"  # no other class uses this bed, so it has none of their findings
+
+    def scrub(self, *options, status=0):
+        last = self.report("scrub", "start", self.a, "--wait", "--rate", "0", *options, status=status)["last"]
+        if status != 0:
+            self.expect_error(last["node"].removeprefix("node-"), FOUND)
+
+    def test_reports_show_it_and_backups_keep_the_last_good_version(self):
+        (backups := self.bed.dir / "backups").mkdir()
+        self.ctl("volume", "create", self.a / "db", "--overwrite", "in-place")
+        (self.a / "db/table").write_bytes(bytes(3 * BLOCK))
+        good = self.put("file", BLOCK)
+        first = self.report("backup", self.a, backups, "--keep=1")["snapshot"]
+        self.put("file", BLOCK)
+        self.flip(self.volume / "file", 0)
+        self.scrub("--data-rate", "0", status=1)
+        self.scrub()  # of the metadata alone
+        status = self.report("status", self.a)
+        self.assertEqual((1, 0, 3 * BLOCK),
+                         (status["damaged_files"], status["metadata_findings"], status["unverified_bytes"]))
+        self.assertEqual("warning", self.doctor(self.a)["data"])
+        self.refused("has findings", "backup", self.a, backups, "--keep=1")
+        self.assertEqual(good, (self.b / ".etcfs-backups" / first / "v/file").read_bytes())
+
+        self.put("file", BLOCK)
+        self.scrub("--data-rate", "0", status=1)  # the second backup has the damage
+        last = self.report("backup", self.a, backups, "--keep=1")
+        self.assertEqual(2, len(last["removed_snapshots"]))
+        self.ctl("snapshot", "remove", self.a, last["snapshot"])
+
+
 class Upgrade(Damage):
     mkfs_args = ("--no-checksums",)
 

@@ -44,6 +44,7 @@ Result<void> MediaScan::read_record(const meta::KeyValue& kv, std::uint64_t from
     const meta::Extent part = DataProbe::part_at(*e, std::max(from, e->file_block));
     ETCFS_CHECK(report_.advance(kv.key, part.file_block));
     ETCFS_TRY(auto fault, probe_.examine(part, part.borrowed()));
+    if (part.sums.empty()) job_.pass().unverified_bytes += part.blocks * kBlockBytes;
     from = fault ? fault->block.file_end() : part.file_end();
     if (!fault) continue;
     // The extents of a volume that is being loaded own no blocks.

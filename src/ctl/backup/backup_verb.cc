@@ -20,7 +20,6 @@
 #include "ctl/verb.h"
 #include "ctl/volumes/inventory.h"
 #include "input/mounts.h"
-#include "input/values.h"
 #include "volume/catalog.h"
 #include "volume/stored_manifest.h"
 
@@ -446,7 +445,7 @@ int run_backup(const Context& context, const BackupOptions& options) {
 }
 
 Result<void> parse_keep(const std::string& text, std::uint64_t& keep) {
-  keep = input::parse_count(text).value_or(0);
+  keep = parse_typed_count(text).value_or(0);
   if (keep > 0) return {};
   return invalid(in_quotes(text) + " is not a count of 1 or more");
 }

@@ -31,15 +31,22 @@ Result<check::Image> image_of(const Backup& backup, const meta::Keys& keys,
   return image;
 }
 
+// An older backup may have the last readable version of a live file. Damage that only snapshots
+// have does not count, or it would keep the backups that contain it for ever. A pass lists the
+// live files first.
+bool has_damaged_file(const meta::Keys& keys, const meta::ScrubPass& pass) {
+  return std::ranges::any_of(pass.findings, [&keys](const meta::ScrubFinding& found) {
+    return found.is_about_data() && !found.key.starts_with(keys.all("snapshot"));
+  });
+}
+
 // A check that has just passed outdates the pass's findings in the metadata.
-std::string scrub_problem(const meta::ScrubPass& pass, bool checked) {
+std::string scrub_problem(const meta::Keys& keys, const meta::ScrubPass& pass, bool checked) {
   if (pass.reclaimed_bytes > 0) return "has freed blocks whose file was lost";
-  const auto unreadable = [](const meta::ScrubFinding& found) {
-    return found.code == "media-error";
-  };
-  const bool counts =
-      checked ? std::ranges::any_of(pass.findings, unreadable) : pass.finding_count > 0;
-  return counts ? "has findings" : "";
+  const bool in_metadata = !checked && pass.finding_count > pass.damaged_files;
+  const bool unlisted = pass.damaged_files > 0 &&
+                        std::ranges::none_of(pass.findings, &meta::ScrubFinding::is_about_data);
+  return in_metadata || unlisted || has_damaged_file(keys, pass) ? "has findings" : "";
 }
 
 Result<Health> try_examine(const Context& c, const Backup* backup, const OnProgress& on_progress) {
@@ -59,9 +66,15 @@ Result<Health> try_examine(const Context& c, const Backup* backup, const OnProgr
   ETCFS_TRY(const auto reply, c.kv.range({meta::scrub_key(c.keys)}, {}, c.deadline()));
   const meta::ScrubState scrub = meta::scrub_state_of(reply);
   for (const auto& pass : {scrub.current, scrub.last})
-    if (const std::string problem = pass ? scrub_problem(*pass, checked) : ""; !problem.empty())
+    if (const std::string problem = pass ? scrub_problem(c.keys, *pass, checked) : "";
+        !problem.empty())
       return Health{fmt::format("scrub pass {} {}; see {}. A clean pass ends this state",
                                 pass->number, problem, c.common.command("scrub status"))};
+  if (scrub.last_data && has_damaged_file(c.keys, *scrub.last_data))
+    return Health{
+        fmt::format("scrub pass {} has findings; see {}. A clean pass with --data ends "
+                    "this state",
+                    scrub.last_data->number, c.common.command("scrub status"))};
   return Health{};
 }
 

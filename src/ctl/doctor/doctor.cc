@@ -24,6 +24,7 @@
 #include "ctl/mkfs_etcd.h"
 #include "ctl/output.h"
 #include "ctl/overview.h"
+#include "ctl/scrub/integrity.h"
 #include "ctl/top/mount_state.h"
 #include "ctl/verb.h"
 #include "input/mounts.h"
@@ -197,6 +198,14 @@ Check check_backup(const Context& context) {
                  "for example with etcfs-backup@.timer.");
 }
 
+Check check_integrity(const Context& context) {
+  const auto integrity = read_integrity(context);
+  if (!integrity) return {"data", kSkipped, std::string(reason_text(integrity.error()))};
+  return verdict("data", !integrity->has_damage(), kWarning, integrity->text(),
+                 "'" + context.common.command("scrub status") +
+                     "' lists the damage. See docs/runbooks/damaged-data.md.");
+}
+
 bool has_in_place_volume(const Context& context) {
   const Time deadline = context.deadline();
   const volume::Catalog catalog(context.kv, context.keys, [deadline] {
@@ -233,6 +242,7 @@ void check_filesystem(const Context& context, const std::string& device, Checks&
               fmt::format("Delete files{}, grow the device or free the space of dead nodes.",
                           space.retained_blocks > 0 ? " or snapshots" : "")));
   checks.push_back(check_backup(context));
+  checks.push_back(check_integrity(context));
   checks.push_back(check_nodes(context.common, *overview));
   for (const NodeInfo& node : overview->nodes)
     if (node.suspended())

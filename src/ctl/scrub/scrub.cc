@@ -56,6 +56,7 @@ void add_pass(Json& json, std::string_view key, const std::optional<ScrubPass>& 
       .field("inodes", pass->inodes)
       .field("keys", pass->keys)
       .field("read_bytes", pass->read_bytes)
+      .field("unverified_bytes", pass->unverified_bytes)
       .field("reclaimed_bytes", pass->reclaimed_bytes)
       .field("reclaimed_orphans", pass->reclaimed_orphans)
       .field("reclaimed_records", pass->reclaimed_records)

@@ -33,6 +33,7 @@ void to_message(const ScrubPass& in, pb::ScrubPass& out) {
   out.set_reclaimed_records(in.reclaimed_records);
   out.set_finding_count(in.finding_count);
   out.set_damaged_files(in.damaged_files);
+  out.set_unverified_bytes(in.unverified_bytes);
   out.set_epoch(in.epoch.v);
   out.set_base(in.base.v);
   out.set_family_end(in.family_end.v);
@@ -70,6 +71,7 @@ ScrubPass from_message(const pb::ScrubPass& in) {
   out.reclaimed_records = in.reclaimed_records();
   out.finding_count = in.finding_count();
   out.damaged_files = in.damaged_files();
+  out.unverified_bytes = in.unverified_bytes();
   out.epoch = Epoch{in.epoch()};
   out.base = Revision{in.base()};
   out.family_end = Family{in.family_end()};

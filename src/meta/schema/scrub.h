@@ -44,7 +44,7 @@ struct ScrubPass {
 
   std::uint64_t inodes = 0, used_bytes = 0, keys = 0, read_bytes = 0;
   std::uint64_t reclaimed_bytes = 0, reclaimed_orphans = 0, reclaimed_records = 0;
-  std::uint64_t finding_count = 0, damaged_files = 0;
+  std::uint64_t finding_count = 0, damaged_files = 0, unverified_bytes = 0;
   std::vector<ScrubFinding> findings;
 
   std::uint64_t percent() const;  // an estimate; 100 only when the pass has completed
