@@ -305,6 +305,21 @@ TEST(Schedules, AFailedSnapshotRemovesNothingAndIsTriedAgain) {
   });
 }
 
+TEST(Schedules, AFullDeviceStillReplacesItsSnapshots) {
+  play_with_short_hours([](Scene& s) {
+    const std::uint64_t first = begin_schedule(s, 1);
+    int error = 0;
+    for (std::uint64_t block = 0; error == 0; block++)
+      error = s.change(s.a, s.volume, {.file = 1, .first = block * kBlock, .sectors = kBlock});
+    EXPECT_EQ(error, ENOSPC);
+    const std::uint64_t next = hour_now() + 1;
+    sleep_until_hour(next, 10s);
+    EXPECT_EQ(hours_since(s, first), HourList{static_cast<std::int64_t>(next - first)});
+    // The final comparison reads only small files.
+    s.ok(s.change(s.a, s.volume, {.kind = FileChange::Kind::kTruncate, .file = 1, .sync = true}));
+  });
+}
+
 TEST(Schedules, AnotherNodeTriesAgainAfterTheOwnerOfAFailedRoundHasDied) {
   play_with_short_hours([](Scene& s) {
     const std::uint64_t first = begin_schedule(s, 1);

@@ -191,7 +191,13 @@ Result<void> SnapshotScheduler::take(VolumeId lineage, Known& known, Task& task,
       metrics::add(metrics::Counter::kScheduleFailures);
       return refusal;
     }
-    const meta::ControlRequest request{.name = scheduled_name(hour), .volume = state.id};
+    ScheduledSnapshots with_new = state.snapshots;
+    with_new[SnapshotId{}] = hour;  // the numbers descend
+    const bool replaces_one = std::ranges::any_of(
+        expired_snapshots(state.volume.record.schedule, with_new),
+        [&known](SnapshotId id) { return known.contains(id) && known.at(id).holds.empty(); });
+    const meta::ControlRequest request{
+        .name = scheduled_name(hour), .volume = state.id, .use_reserve = replaces_one};
     const auto created =
         d_.limits.full() ? Reason::kMetadataFull : d_.creator.create(request, task, hour);
     if (created) {
