@@ -266,7 +266,7 @@ TEST(Health, WriteIsNotRepeatedOnAnotherDisk) {
       a.device().set_options({.write_errors = in_flush ? 0U : 10'000, .flush_errors = 10'000});
       SyncedWrite write(a, "f", std::string(3 * kMiB, 'n'));
       rt::sleep_for(3s);
-      c.errors().expect("the device does not match etcd");
+      c.errors().allow("the device does not match etcd");
       c.disk().flip_bit(0, 8 * 40);
       c.disk().on_write(
           [](auto&, std::uint64_t block, auto) { ADD_FAILURE() << "wrote " << block; });

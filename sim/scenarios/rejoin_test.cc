@@ -804,6 +804,7 @@ TEST(Rejoin, AFailedDescriptorCountsAtTheNextRejoinOnly) {
     EXPECT_EQ(p.a.write(p.data, 0, "new"), 0);
     p.b.put("d/data", "by b");
     p.heal();
+    p.a.host().memory().commit();  // as the session does before its next reply
     p.a.restart();
     EXPECT_EQ(p.a.write(p.open_as(late, "d/data"), 0, "new"), EIO);
     p.lock_as(early, "e/early");

@@ -67,7 +67,7 @@ class SickNode(CtlCase):
         mapper = self.enterContext(Program(mapped, "m.write(b'2')", "m = mmap.mmap(fd, 4096); m[0]", os.O_RDWR))
         writer = self.enterContext(Program(mapped, "os.pwrite(fd, b'2', 1 << 19 | 5)", "", os.O_WRONLY))
         reader = self.enterContext(Program(self.x / "read", "os.pread(fd, 1, 0)", "os.read(fd, 1)"))
-        self.bed.ctl("sync", self.x)
+        self.ctl("sync", self.x)
         with self.path.held_at("hang"):
             writer.ask()  # keeps the file's buffer locked while it reads the rest of the block
             mapper.ask().answer()
