@@ -174,6 +174,8 @@ std::string quarantine_text(const Common& common, const std::vector<NodeInfo>& n
     if (node.fence && node.fence->failed > 0)
       out += fmt::format(", {} tries have failed", node.fence->failed);
     out += '\n';
+    if (!earlier && !node.trouble().empty())
+      out += node.name + ": if it still runs, it joins again when its fault ends; do not stop it\n";
   }
   if (!dead.empty())
     out +=

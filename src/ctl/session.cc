@@ -126,7 +126,9 @@ int Context::require_filesystem() const {
 bool Context::confirm(std::string_view question, std::string_view expected) const {
   (common.json ? err : out) << question << std::flush;
   std::string answer;
-  return std::getline(std::cin, answer) && answer == expected;
+  if (std::getline(std::cin, answer)) return answer == expected;
+  err << "\netcfsctl: standard input has ended; --yes skips the question\n";
+  return false;
 }
 
 int run_session(const Common& common, std::ostream& out, std::ostream& err,

@@ -184,10 +184,12 @@ Check check_nodes(const Common& common, const Overview& overview) {
         (node.state == NodeInfo::State::kSilent && !node.suspended()))
       dead.push_back(node.name);
   if (dead.empty()) return {"dead-nodes", kOk, "no dead node holds space"};
-  return {"dead-nodes", kWarning,
-          fmt::format("{} held by {}", human_bytes(overview.space.dead_node_bytes),
-                      fmt::join(dead, ", ")),
-          "Once a host is off or detached, run '" + common.command("fenced NODE") + "'."};
+  return {
+      "dead-nodes", kWarning,
+      fmt::format("{} held by {}", human_bytes(overview.space.dead_node_bytes),
+                  fmt::join(dead, ", ")),
+      "A node that still runs joins again by itself. For a host that is off or detached, run '" +
+          common.command("fenced NODE") + "'."};
 }
 
 Check check_backup(const Context& context) {
@@ -291,7 +293,8 @@ Check check_mount(const std::string& path) {
   const auto state = mount_state(mount->device);
   if (!state) return {"mount", kSkipped, state.message()};
   if (*state == "failed") return {"mount", kError, kFailedMountCause, kFailedMountRemedy};
-  return verdict("mount", *state == "ready", kWarning, *state, "See the node's log.");
+  return verdict("mount", *state == "ready", kWarning, *state,
+                 "See the node's log, and docs/runbooks/unhealthy-node.md.");
 }
 
 Check check_lost_changes(const std::string& path) {

@@ -169,7 +169,9 @@ void check_etcd(const Common& common, Checks& checks,
     connected(context);
   });
   if (!reached)
-    checks.push_back({"etcd", kError, reached.message(), "No node can mount until this works."});
+    checks.push_back(
+        {"etcd", kError, reached.message(),
+         "This host cannot use the filesystem until this works. Compare with another host."});
   if (endpoints.size() > 1) check_members(common, endpoints, checks);
 }
 

@@ -22,7 +22,7 @@ Check describe_conflict(const NodeName& node, const meta::SharingConflict& confl
       in_quotes(conflict.path), std::max<std::int64_t>(seconds, 0) / 60);
   return {kSharingCheck, Level::kWarning, escape_controls(detail),
           directory ? "Such a lock does not exclude other nodes. Check the program's data, and "
-                      "start it with 'flock FILE COMMAND'."
+                      "start it with 'flock FILE COMMAND'. A failover within 3 s also counts."
                     : "Shared memory does not survive a node's death. Use the database on one "
                       "node at a time, or change SQLite from WAL to journal_mode=DELETE."};
 }
