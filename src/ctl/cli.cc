@@ -9,7 +9,6 @@
 #include "ctl/output.h"
 #include "ctl/process/process.h"
 #include "ctl/progress/waiting.h"
-#include "ctl/sync.h"
 #include "ctl/target.h"
 #include "ctl/verb.h"
 #include "input/endpoint.h"
@@ -42,11 +41,6 @@ CLI::Validator seconds_up_to(int most) {
   return {convert, ""};
 }
 
-std::string without_percent_sign(std::string text) {
-  if (text.ends_with('%')) text.pop_back();
-  return text;
-}
-
 void add_common(CLI::App& app, Common& common, bool json) {
   app.add_option("--etcd", common.endpoints,
                  "etcd endpoints, separated by commas (default: $ETCFS_ETCD)")
@@ -76,13 +70,10 @@ struct Parsed {
   Common common;
   MkfsOptions mkfs;
   CheckOptions check;
-  DefragOptions defrag;
-  EvacuateOptions evacuate;
-  std::string arena_size, overwrite = "redirect", file, rate = "50M", mountpoint, config_file;
+  std::string arena_size, overwrite = "redirect", file, mountpoint, config_file;
   bool file_on_mount = false;
   double ttl_s = 3;
   std::function<int(const Context&)> command;
-  std::function<int()> local;  // a command that does not need etcd
   int failed = kFailed;
   const Verb* verb = nullptr;  // if the command is one of declared_verbs()
 };
@@ -152,58 +143,6 @@ void add_extents(CLI::App& app, Parsed& p) {
       [&p] { p.command = [&p](const Context& c) { return extents(c, p.file, p.file_on_mount); }; });
 }
 
-void add_rate(CLI::App& sub, Parsed& p) {
-  sub.add_option("--rate", p.rate, "Bytes to be moved in a second, at most (1M or more)")
-      ->type_name("SIZE")
-      ->capture_default_str();
-}
-
-void add_mountpoint(CLI::App& sub, std::string& mountpoint) {
-  sub.add_option("mountpoint", mountpoint, "Where the filesystem is mounted")
-      ->type_name("DIRECTORY")
-      ->required();
-}
-
-void add_defrag(CLI::App& app, Parsed& p, std::ostream& out, std::ostream& err) {
-  CLI::App* sub =
-      app.add_subcommand("defrag", "Defragment files, through their mount on this host");
-  sub->add_option("path", p.defrag.paths, "Files, or directories with all that is below them")
-      ->type_name("PATH")
-      ->required();
-  add_rate(*sub, p);
-  sub->footer(kExitStatus);
-  sub->callback([&] { p.local = [&] { return defrag(p.defrag, out, err); }; });
-}
-
-void add_evacuate(CLI::App& app, Parsed& p, std::ostream& out, std::ostream& err) {
-  CLI::App* sub = app.add_subcommand(
-      "evacuate", "Move what lies in arenas that hold little, so that free space comes together");
-  add_mountpoint(*sub, p.evacuate.mountpoint);
-  sub->add_option("--used", p.evacuate.percent, "Percent of an arena that may be in use, at most")
-      ->transform(without_percent_sign)
-      ->check(CLI::Range(1, 100))
-      ->capture_default_str();
-  add_rate(*sub, p);
-  sub->footer(kExitStatus);
-  sub->callback([&] { p.local = [&] { return evacuate(p.evacuate, out, err); }; });
-}
-
-void add_trim(CLI::App& app, Parsed& p, std::ostream& err) {
-  CLI::App* sub = app.add_subcommand(
-      "trim", "Tell the device what is free now, through a mount here that has --discard");
-  add_mountpoint(*sub, p.mountpoint);
-  sub->footer(kExitStatus);
-  sub->callback([&] { p.local = [&] { return trim(p.mountpoint, err); }; });
-}
-
-void add_sync(CLI::App& app, Parsed& p, std::ostream& err) {
-  CLI::App* sub = app.add_subcommand(
-      "sync", "Wait until all changes made through a mount here are on the device and in etcd");
-  add_mountpoint(*sub, p.mountpoint);
-  sub->footer(kExitStatus);
-  sub->callback([&] { p.local = [&] { return sync_mount(p.mountpoint, err); }; });
-}
-
 void add_plain(CLI::App& app, Parsed& p, const char* name, const char* description,
                int (*command)(const Context&)) {
   CLI::App* sub = app.add_subcommand(name, description);
@@ -218,7 +157,7 @@ void add_option(CLI::App& sub, const Option& option) {
   };
   if (option.value_name.empty())
     sub.add_flag_callback(
-        option.name, [set] { set("yes"); }, option.help);
+        option.name == "--yes" ? "-y,--yes" : option.name, [set] { set("yes"); }, option.help);
   else
     sub.add_option_function<std::string>(option.name, set, option.help)
         ->type_name(option.value_name)
@@ -235,9 +174,14 @@ void add_positionals(CLI::App& sub, Parsed& p, const Verb& verb) {
     const auto take = [&p, &positional](const std::string& text) {
       if (text.empty()) throw CLI::ValidationError(positional.name, "must not be empty");
       p.common.operands.push_back(text);
-      if (positional.selects_mount) p.mountpoint = text;
     };
-    sub.add_option_function<std::string>(positional.name, take, positional.help)
+    const auto take_all = [take](const std::vector<std::string>& words) {
+      std::ranges::for_each(words, take);
+    };
+    (positional.repeats
+         ? sub.add_option_function<std::vector<std::string>>(positional.name, take_all,
+                                                             positional.help)
+         : sub.add_option_function<std::string>(positional.name, take, positional.help))
         ->type_name("")
         ->required(!positional.optional);
   }
@@ -278,6 +222,15 @@ void add_targets(CLI::App& app, Parsed& p) {
     if (sub->get_name() == "mkfs") continue;
     sub->add_option("mountpoint", p.mountpoint, "Take the connection options from this mount")
         ->type_name("DIRECTORY");
+  }
+}
+
+// A script can pass --yes without knowing which commands ask.
+void accept_yes(CLI::App& app) {
+  for (CLI::App* sub : app.get_subcommands({})) {
+    accept_yes(*sub);
+    if (sub->get_subcommands({}).empty() && !sub->get_option_no_throw("-y"))
+      sub->add_flag("-y,--yes")->description("No effect: this command asks no question");
   }
 }
 
@@ -417,13 +370,17 @@ int run_verb(const CLI::App& app, Parsed& p, std::ostream& out, std::ostream& er
   const auto refuse = [&](const std::string& why) {
     return usage_error(app, why, err, verb.usage_status);
   };
+  auto& operands = p.common.operands;
+  if (const auto done = verb.normalize ? verb.normalize(operands) : Result<void>(); !done)
+    return refuse(done.message());
+  for (std::size_t i = 0; i < std::min(operands.size(), verb.positionals.size()); ++i)
+    if (verb.positionals[i].selects_mount) p.mountpoint = operands[i];
   if (const char* why = verb.misuse ? verb.misuse(p.common) : nullptr) return refuse(why);
   if (verb.run_without_etcd)
     return in_runtime([&] { return verb.run_without_etcd(p.common, out, err); });
   const std::string path = take_path(p);
   if (const auto applied = apply_target(chosen_command(app), p, err); !applied)
     return refuse(applied.message());
-  auto& operands = p.common.operands;
   if (verb.operands == Operands::kNodes && operands.empty()) return refuse("node is required");
   if (verb.operands == Operands::kNode && operands.size() != 1)
     return refuse("exactly one node is required");
@@ -451,13 +408,10 @@ int run(int argc, const char* const* argv, std::ostream& out, std::ostream& err)
             &upgrade);
   add_plain(app, p, "rescue",
             "Make room in an etcd that is full (alarm NOSPACE), by nothing but deletes", &rescue);
-  add_defrag(app, p, out, err);
-  add_evacuate(app, p, out, err);
-  add_trim(app, p, err);
-  add_sync(app, p, err);
   const std::vector<Verb> verbs = declared_verbs();
   for (const Verb& verb : verbs) add_verb(app, p, verb);
   add_targets(app, p);
+  accept_yes(app);
   auto args = input::with_explicit_ipv6_ports({argv + std::min(argc, 1), argv + argc});
   if (const auto r = put_command_first(app, args); !r) return usage_error(app, r.message(), err);
   try {
@@ -472,16 +426,6 @@ int run(int argc, const char* const* argv, std::ostream& out, std::ostream& err)
   }
   set_failure_status(p.verb ? p.verb->failed_status : p.failed);
   if (p.verb) return run_verb(app, p, out, err);
-  if (p.local) {
-    const auto rate = input::parse_rate(p.rate);
-    if (!rate || *rate < kMiB) {
-      err << "etcfsctl: --rate: " << in_quotes(p.rate)
-          << " is not a size of at least 1M, such as 50M\n";
-      return kUsage;
-    }
-    p.defrag.rate_bytes = p.evacuate.rate_bytes = *rate;
-    return p.local();
-  }
   if (const auto applied = apply_target(*app.get_subcommands().at(0), p, err); !applied)
     return usage_error(app, applied.message(), err);
   if (!p.arena_size.empty()) {

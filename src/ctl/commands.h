@@ -32,16 +32,18 @@ struct CheckOptions {
 int check(const Context& context, const CheckOptions& options);
 inline constexpr int kCheckFindings = 1, kCheckUnreadable = 2;
 
-// These two ask a mount on this machine, not etcd.
+// These three ask a mount on this machine, not etcd.
 struct DefragOptions {
   std::vector<std::string> paths;  // files, or directories with all that is below them
   std::uint64_t rate_bytes = 0;    // to be moved in a second, at most
+  bool json = false;
 };
 int defrag(const DefragOptions& options, std::ostream& out, std::ostream& err);
 struct EvacuateOptions {
   std::string mountpoint;
   unsigned percent = 25;  // arenas of which at most so much is used
   std::uint64_t rate_bytes = 0;
+  bool json = false;
 };
 int evacuate(const EvacuateOptions& options, std::ostream& out, std::ostream& err);
 int trim(const std::string& mountpoint, std::ostream& err);

@@ -41,6 +41,13 @@ class Defrag {
       err_ << "etcfsctl: " << done.message() << "\n";
       return kFailed;
     }
+    if (options_.json) {
+      Json json;
+      json.begin_object().field("files", files_).field("moved_bytes", moved_);
+      json.field("busy_parts", busy_).field("parts_without_space", full_);
+      out_ << json.field("shared_parts", shared_).end().text();
+      return unreadable_ ? kFailed : 0;
+    }
     out_ << files_ << " files, " << human_bytes(moved_) << " moved";
     if (busy_ > 0) out_ << ", " << busy_ << " parts left alone: heavy write load";
     if (full_ > 0) out_ << ", " << full_ << " parts left alone: no space to spare";
@@ -123,6 +130,13 @@ int watch_evacuation(const EvacuateOptions& options, std::ostream& out, std::ost
     if (std::sscanf(text.c_str(), "%u %llu %llu %llu", &running, &arenas, &bytes, &left) != 4)
       return fail(EPROTO);
   }
+  if (options.json) {
+    Json json;
+    json.begin_object().field("emptied_arenas", std::uint64_t{arenas});
+    json.field("moved_bytes", std::uint64_t{bytes}).field("skipped_files", std::uint64_t{left});
+    out << json.end().text();
+    return 0;
+  }
   out << arenas << " arenas emptied, " << human_bytes(bytes) << " moved";
   if (left > 0)
     out << ", " << left
@@ -144,11 +158,11 @@ const char* why_no_trim(const std::string& mountpoint) {
 }  // namespace
 
 int defrag(const DefragOptions& options, std::ostream& out, std::ostream& err) {
-  return in_runtime([&] { return Defrag(options, out, err).run(); });
+  return Defrag(options, out, err).run();
 }
 
 int evacuate(const EvacuateOptions& options, std::ostream& out, std::ostream& err) {
-  return in_runtime([&] { return watch_evacuation(options, out, err); });
+  return watch_evacuation(options, out, err);
 }
 
 int trim(const std::string& mountpoint, std::ostream& err) {

@@ -2,6 +2,8 @@
 
 #include <gtest/gtest.h>
 
+#include "ctl/verb.h"
+
 namespace etcfs::ctl {
 namespace {
 
@@ -23,6 +25,18 @@ TEST(Json, WritesWhatIsNotUtf8AsEscapes) {
   EXPECT_EQ(text("\xc0\x80"), "[\n  \"\\\\xc0\\\\x80\"\n]\n");             // overlong
   EXPECT_EQ(text("\xed\xa0\x80"), "[\n  \"\\\\xed\\\\xa0\\\\x80\"\n]\n");  // a surrogate
   EXPECT_EQ(text("\xe2\x82"), "[\n  \"\\\\xe2\\\\x82\"\n]\n");             // cut off
+}
+
+TEST(Counts, AreReadAsPeopleTypeThem) {
+  const std::vector<std::pair<const char*, std::uint64_t>> counts{
+      {"024", 24},          {"08", 8},          {"0", 0},        {"000", 0},
+      {" +7 ", 7},          {"400_000", 400'000}, {"1,000", 1000}, {"12,345,678", 12'345'678},
+      {"1M", 1'000'000},    {"1.5 k", 1500},    {"0.25G", 250'000'000}, {"2Mi", 2 << 20},
+      {"0x100", 256},       {"18446744073709551615", UINT64_MAX}};
+  for (const auto& [text, count] : counts) EXPECT_EQ(parse_typed_count(text), count) << text;
+  for (const char* text : {"", "-1", "1.5", "1.000", "1.000k", "1,5k", "1,00", ",000", "1.k", "k",
+                           "1kb", "1T", "1e3", "ten", "18446744073709551616", "99999999999G"})
+    EXPECT_EQ(parse_typed_count(text), std::nullopt) << text;
 }
 
 TEST(Output, Table) {

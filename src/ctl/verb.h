@@ -9,12 +9,13 @@
 //             .run = [yes](const Context& context) { return destroy(context, *yes); }};
 //   }
 //
-// Every verb also accepts --json. Unless it sets `run_without_etcd`, it accepts --config and the
-// connection options, and a mount point unless it declares `positionals`.
+// Every verb also accepts --json and --yes. Unless it sets `run_without_etcd`, it accepts --config
+// and the connection options, and a mount point unless it declares `positionals`.
 #pragma once
 
 #include <cstdint>
 #include <functional>
+#include <optional>
 #include <string>
 #include <vector>
 
@@ -30,8 +31,12 @@ struct Option {
   bool repeatable = false;                              // `set` is called for each occurrence
 };
 
+// A count as people type it: 024, 1,000,000, 1_000, 1.5M (units of 1000), 2Mi (of 1024) or 0x100.
+std::optional<std::uint64_t> parse_typed_count(std::string_view text);
+
 // Each option writes to `value`, which must live as long as the verb. State defaults in `help`.
 Option flag_option(std::string name, bool& value, std::string help);
+Option dry_run_option(bool& value);
 Option text_option(std::string name, std::string value_name, std::string& value, std::string help);
 Option count_option(std::string name, std::uint64_t& value, std::string help);
 Option size_option(std::string name, std::uint64_t& bytes, std::string help);  // 64K, 50M/s
@@ -52,6 +57,7 @@ struct Positional {
   std::string help;
   bool optional = false;       // only the last ones; Common::operands then ends before it
   bool selects_mount = false;  // a path on the mount that supplies the connection options
+  bool repeats = false;        // only the last one
 };
 
 struct Verb {
@@ -61,6 +67,8 @@ struct Verb {
   Operands operands = Operands::kNone;
   std::vector<Positional> positionals;  // instead of `operands`; they arrive in Common::operands
 
+  // Rewrites the other accepted forms of the operands into one. An error is a usage error.
+  std::function<Result<void>(std::vector<std::string>& operands)> normalize;
   // Says what is wrong with the combination of arguments, or returns null. It runs before a
   // positional selects the mount.
   std::function<const char*(const Common&)> misuse;

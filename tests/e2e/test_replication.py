@@ -6,9 +6,11 @@ ETCFS_SEED repeats the drills' choices, and ETCFS_KILLS sets the number of their
 
 import contextlib
 import errno
+import itertools
 import json
 import multiprocessing
 import os
+import pty
 import random
 import shlex
 import shutil
@@ -257,6 +259,10 @@ class Replication(TwoSites):
         self.assertEqual((1, "promoted"), (len(self.snapshots(volume)), self.link(copy)["role"]))
 
         self.refused("--reverse", "volume", "replicate", copy, volume)
+        self.ctl("hold", "place", volume, "audit")
+        self.refused("audit", "volume", "replicate", copy, volume, "--reverse", "--discard")
+        self.assertEqual("source", self.link(volume)["role"])
+        self.ctl("hold", "release", volume, "audit")
         sent = self.replicate(copy, volume, "--reverse")
         self.assertEqual((4096, 4), (sent["data_bytes"], sent["changed_inodes"]))
         self.assertEqual(everything(copy), self.assert_copy(copy, volume))
@@ -364,13 +370,51 @@ class Replication(TwoSites):
         (volume / "file").write_bytes(os.urandom(20 * MIB))
         with open(self.a / "filler", "wb") as filler:
             os.posix_fallocate(filler.fileno(), 0, shutil.disk_usage(self.a).free - 10 * MIB)
-        self.refused("No space left", "volume", "replicate", volume, copy)
+        self.refused("No space left on device: the transfer needs 20.", "volume", "replicate", volume, copy)
         self.assertEqual(before, self.assert_copy(volume, copy))
         (self.a / "filler").unlink()
         self.assertEqual([copy.name], os.listdir(self.a))
         self.eventually(True, lambda: shutil.disk_usage(self.a).free > 100 * MIB)
         self.replicate(volume, copy)
         self.assertEqual(everything(volume), self.assert_copy(volume, copy))
+
+    def test_a_full_source_frees_its_space(self):
+        volume, copy = self.volume, self.copy
+        (volume / "file").write_bytes(os.urandom(20 * MIB))
+        self.replicate(volume, copy)
+        with open(self.p / "filler", "wb", buffering=0) as filler:
+            self.addCleanup(os.unlink, filler.name)
+            os.posix_fallocate(filler.fileno(), 0, shutil.disk_usage(self.p).free - MIB)
+            filler.seek(0, os.SEEK_END)
+            self.assert_errno(errno.ENOSPC, lambda: all(filler.write(bytes(4096)) for _ in itertools.count()))
+        (volume / "file").unlink()
+        self.replicate(volume, copy)
+        self.eventually(True, lambda: shutil.disk_usage(self.p).free > 15 * MIB)
+
+    def test_only_discard_gives_up_the_files_that_a_full_transfer_replaces(self):
+        volume, copy, other = self.volume, self.copy, self.p / "other"
+        self.ctl("volume", "create", other)
+        (other / "only here").touch()
+        replaced = self.replicate(other, copy)["snapshot"]
+        self.refused("promote it", "volume", "replicate", volume, copy)
+        sent = self.replicate(volume, copy, "--full", "--keep=1")
+        self.assertEqual([replaced], sent["removed_snapshots"])
+        self.assertIsNone(self.replicate(volume, copy, "--full", "--keep=1")["kept_snapshot"])
+        self.assertEqual(["only here"], os.listdir(copy / ".snapshots" / sent["kept_snapshot"]))
+
+        def discard_on_a_terminal(answer):
+            primary, secondary = pty.openpty()
+            with open(primary, "wb", buffering=0) as keyboard, open(secondary) as terminal:
+                keyboard.write(f"{answer}\n".encode())
+                return subprocess.run([ETCFSCTL, "volume", "replicate", other, copy, "--full", "--discard", "--keep=1"],
+                                      stdin=terminal, capture_output=True).returncode
+
+        self.assertEqual((1, []), (discard_on_a_terminal("no"), os.listdir(copy)))
+        self.assertEqual((0, ["only here"]), (discard_on_a_terminal(copy.name), os.listdir(copy)))
+        self.assertEqual(2, len(self.snapshots(copy)))
+        base = self.snapshots(other)
+        self.assertEqual(base, self.report("volume", "unreplicate", other, "--dry-run")["snapshots"])
+        self.assertEqual([self.link(other)["snapshot"]], base)
 
     def test_a_lower_keep_frees_space_before_the_transfer(self):
         names = [self.replicate(self.volume, self.copy, "--keep=3")["snapshot"] for _ in range(3)]

@@ -12,6 +12,7 @@
 #include "ctl/dump/snapshot_reader.h"
 #include "ctl/dump/stream_check.h"
 #include "ctl/volumes/inventory.h"
+#include "ctl/volumes/operands.h"
 #include "ctl/volumes/snapshot_place.h"
 
 namespace etcfs::ctl::dump {
@@ -333,8 +334,10 @@ class RestoreCommand {
 const char* misuse(const RestoreOptions& options, const Common& common) {
   const std::size_t given = common.operands.size();
   if (!options.check)
-    return given == 0 ? "MOUNTPOINT is required" : given == 1 ? "NAME is required" : nullptr;
-  if (given > 0) return "--check takes no MOUNTPOINT and NAME; name the input with --file";
+    return given == 0   ? "PATH is required"
+           : given == 1 ? "that path exists, so NAME is required"
+                        : nullptr;
+  if (given > 0) return "--check takes no PATH and NAME; name the input with --file";
   return options.base.empty() ? nullptr : "--check cannot be combined with --base";
 }
 
@@ -355,7 +358,9 @@ Verb volume_dump_verb() {
           .positionals = {{.name = "PATH",
                            .help = "A volume, VOLUME_PATH/.snapshots/SNAPSHOT, or "
                                    "MOUNTPOINT/.etcfs-backups/BACKUP or a volume in it",
-                           .selects_mount = true}},
+                           .selects_mount = true},
+                          {"NAME", "Dump this snapshot of the volume", /*optional=*/true}},
+          .normalize = join_snapshot_operands(1),
           .run = [options](const Context& context) {
             return dump::DumpCommand(*options, context).run();
           }};
@@ -363,17 +368,17 @@ Verb volume_dump_verb() {
 
 Verb volume_restore_verb() {
   const auto options = std::make_shared<dump::RestoreOptions>();
-  Verb verb{.name = "restore",
-            .help = "Create the volume MOUNTPOINT/NAME from dumps or a tar archive",
-            .options = limit_options(options->limits, "as in the last dump"),
-            .positionals = {{.name = "MOUNTPOINT",
-                             .help = "The mount point, or a directory below it that is outside "
-                                     "any volume",
-                             .optional = true,
-                             .selects_mount = true},
-                            {"NAME", "Name of the new volume", /*optional=*/true}}};
-  verb.options.push_back(flag_option("--check", options->check,
-                                     "Only verify the input; takes no MOUNTPOINT and NAME"));
+  Verb verb{
+      .name = "restore",
+      .help = "Create a volume from dumps or a tar archive",
+      .options = limit_options(options->limits, "as in the last dump"),
+      .positionals = {{.name = "PATH",
+                       .help = "The new volume; or, with NAME, a directory outside any volume",
+                       .optional = true,
+                       .selects_mount = true},
+                      {"NAME", "Name of the new volume", /*optional=*/true}}};
+  verb.options.push_back(
+      flag_option("--check", options->check, "Only verify the input; takes no PATH and NAME"));
   verb.options.push_back(overwrite_option(options->limits));
   verb.options.push_back(cluster_option(options->limits));
   verb.options.push_back(
@@ -389,6 +394,13 @@ Verb volume_restore_verb() {
   verb.options.push_back(text_option("--base", "SNAPSHOT_PATH", options->base,
                                      "Apply incremental dumps to a clone of this snapshot"));
   verb.options.push_back(dump::device_option(options->device));
+  verb.normalize = [](std::vector<std::string>& operands) {
+    if (struct stat status{}; operands.size() == 1 && ::stat(operands[0].c_str(), &status) != 0) {
+      const auto [directory, name] = split_name(operands[0]);
+      operands = {directory, name};
+    }
+    return Result<void>();
+  };
   verb.misuse = [options](const Common& common) { return dump::misuse(*options, common); };
   verb.run_local = [options](const Common& common, std::ostream& out, std::ostream& err) {
     if (options->check)

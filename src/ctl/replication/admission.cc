@@ -1,5 +1,7 @@
 #include "ctl/replication/admission.h"
 
+#include <fmt/format.h>
+
 #include <algorithm>
 
 #include "base/text.h"
@@ -25,11 +27,15 @@ Result<Admission> admit_to_copy(const Open& options, const Offer& source, const 
   const std::uint64_t link = copy.replica.copy_of;
   const meta::SnapshotInfo* shown = shown_snapshot(snapshots, copy);
   const meta::ReplicaMark* common = common_mark(source, snapshots, link);
-  if (options.full) return Admission{link, 0};
   // An older snapshot may be that of a source which the copy has left.
-  if (shown && common != &*shown->record.replica)
-    return invalid("it is a copy of " + in_quotes(shown->record.replica->peer) +
-                   ", and this volume lacks the snapshot that it shows; --full replaces its files");
+  const bool replaces = shown && common != &*shown->record.replica;
+  if (options.full) return Admission{link, 0, replaces};
+  if (replaces)
+    return invalid(fmt::format(
+        "it is a copy of {} as of {}, and this volume lacks the snapshot that it shows. If this "
+        "volume was restored, the copy may be newer: promote it, and get its files back. --full "
+        "replaces them, and keeps them in a snapshot",
+        in_quotes(shown->record.replica->peer), utc({.sec = shown->record.replica->taken})));
   return Admission{link, common ? common->id : 0};
 }
 
@@ -47,6 +53,8 @@ Result<Admission> admit_reversal(const Open& options, const Offer& source,
         "--reverse from there; to give them up, pass --reverse --force here");
   if (!options.reverse)
     return invalid("it is the former source of this volume; --reverse makes it the copy");
+  if (options.discard)  // the daemon checks this too, but only after the transfer
+    ETCFS_CHECK(meta::check_not_held(volume.holds, "volume " + in_quotes(volume.name)));
   return Admission{common->link, options.full ? 0 : common->id};
 }
 

@@ -9,6 +9,7 @@ namespace etcfs::ctl::replication {
 struct Admission {
   std::uint64_t link = 0;
   std::uint64_t base = 0;  // 0: everything is sent
+  bool replaces = false;   // the copy shows files that the source does not have
 };
 
 // The error explains the refusal.

@@ -21,6 +21,7 @@ enum class FrameKind : std::uint8_t {
   kData,
   kCommit,
   kDone,
+  kSize,  // the length of the whole stream, as in Commit; it precedes the files' data
 };
 inline constexpr std::size_t kMaxFrameBytes = kMiB;
 

@@ -4,7 +4,7 @@
 #include <algorithm>
 
 #include "base/text.h"
-#include "ctl/replication/site.h"
+#include "ctl/replication/links.h"
 #include "ctl/replication/staging_file.h"
 #include "ctl/replication/verbs.h"
 #include "ctl/volumes/inventory.h"
@@ -12,82 +12,20 @@
 namespace etcfs::ctl::replication {
 namespace {
 
-struct Link {
-  std::string path, role, peer;
-  std::optional<meta::Snapshot> current;  // that both sides have
-  bool unfinished = false;
+struct LinkOptions {
+  std::string peer;
+  bool dry_run = false;
 };
-
-std::vector<Link> links_of(const std::string& mountpoint, const meta::VolumeInfo& volume,
-                           const Snapshots& snapshots) {
-  const std::uint64_t copy_of = volume.record.replica.copy_of;
-  std::map<std::uint64_t, Link> found;
-  if (copy_of != 0)
-    found[copy_of].unfinished = has_staged(mountpoint, volume.record.lineage_of(volume.id));
-  for (const meta::SnapshotInfo& snapshot : snapshots) {
-    if (snapshot.record.volume != volume.record.lineage_of(volume.id)) continue;
-    const meta::ReplicaMark& mark = *snapshot.record.replica;
-    Link& link = found[mark.link];
-    if (link.peer.empty()) link.peer = mark.peer;
-    if (link.current) continue;
-    if (mark.state == meta::ReplicaState::kSending)
-      link.unfinished = true;
-    else
-      link.current = snapshot.record;
-  }
-  std::vector<Link> links;
-  for (auto& [id, link] : found) {
-    const bool received = link.current && link.current->is_received();
-    link.path = path_of(mountpoint, volume);
-    link.role = id == copy_of ? "copy" : received ? "promoted" : "source";
-    links.push_back(std::move(link));
-  }
-  std::ranges::stable_sort(links, {}, &Link::peer);
-  return links;
-}
-
-std::uint64_t lag_seconds(const meta::Snapshot& snapshot) {
-  const std::int64_t now = rt::Runtime::current().wall_now().sec;
-  return static_cast<std::uint64_t>(now -
-                                    std::clamp<std::int64_t>(snapshot.replica->taken, 0, now));
-}
-
-std::string links_as_json(const std::vector<Link>& links) {
-  Json json;
-  json.begin_object().begin_array("replicas");
-  for (const Link& link : links) {
-    json.begin_object().field("path", link.path).field("role", link.role);
-    link.peer.empty() ? json.null_field("peer") : json.field("peer", link.peer);
-    if (link.current) {
-      json.field("snapshot", link.current->name);
-      json.field("taken", utc({.sec = link.current->replica->taken}));
-      json.field("lag_seconds", lag_seconds(*link.current));
-    } else {
-      json.null_field("snapshot").null_field("taken").null_field("lag_seconds");
-    }
-    json.field("unfinished", link.unfinished).end();
-  }
-  return json.end().end().text();
-}
-
-std::string links_as_table(const std::vector<Link>& links) {
-  Table table({"ROLE", "TAKEN", "LAG", "PEER", "PATH"});
-  for (const Link& link : links) {
-    const std::uint64_t lag = link.current ? lag_seconds(*link.current) : 0;
-    table.row(
-        {link.role, link.current ? utc({.sec = link.current->replica->taken}) : "never",
-         link.current ? fmt::format("{}:{:02}:{:02}", lag / 3600, lag / 60 % 60, lag % 60) : "-",
-         link.peer.empty() ? "-" : link.peer,
-         link.path + (link.unfinished ? " (unfinished transfer)" : "")});
-  }
-  return table.text();
-}
 
 // One run of a verb. Each method returns the text for standard output.
 class LinkCommand {
  public:
-  LinkCommand(const Common& common, std::string peer, std::ostream& err)
-      : path_(common.operands[0]), json_(common.json), peer_(std::move(peer)), err_(err) {}
+  LinkCommand(const Common& common, const LinkOptions& options, std::ostream& err)
+      : path_(common.operands[0]),
+        json_(common.json),
+        dry_run_(options.dry_run),
+        peer_(options.peer),
+        err_(err) {}
 
   Result<std::string> list() {
     ETCFS_TRY(const MountedDirectory directory, resolve_directory(path_));
@@ -108,7 +46,8 @@ class LinkCommand {
         std::ranges::move(links_of(directory.mountpoint, volume, site.snapshots()),
                           std::back_inserter(links));
     std::ranges::stable_sort(links, {}, &Link::path);
-    return json_ ? links_as_json(links) : links_as_table(links);
+    Json json;
+    return json_ ? add_links(json.begin_object(), links).end().text() : links_as_table(links);
   }
 
   Result<std::string> promote() {
@@ -146,35 +85,52 @@ class LinkCommand {
                      "; see etcfsctl volume replicas");
     if (links.size() > 1 && peer_.empty())
       return invalid(path_ + " has several peers: pass --peer; see etcfsctl volume replicas");
-    if (links.erase(copy_of) > 0)  // its snapshots have the copy's files, so they stay
-      for (const meta::SnapshotInfo& snapshot : site.snapshots())
-        if (snapshot.record.replica->link == copy_of) ETCFS_CHECK(site.release(snapshot));
-    const std::size_t before = site.snapshots().size();
-    ETCFS_TRY(const auto warnings, site.drop([&links](const meta::SnapshotInfo& snapshot) {
+    const bool ends_copy = links.erase(copy_of) > 0;  // whose snapshots have its files, and stay
+    const auto unwanted = [&links](const meta::SnapshotInfo& snapshot) {
       return links.contains(snapshot.record.replica->link);
-    }));
-    for (const std::string& warning : warnings)
-      err_ << "etcfsctl: warning: " << escape_controls(warning) << '\n';
+    };
+    if (dry_run_) return report_end(site.preview_drop(unwanted));
+    for (const meta::SnapshotInfo& snapshot : site.snapshots())
+      if (ends_copy && snapshot.record.replica->link == copy_of)
+        ETCFS_CHECK(site.release(snapshot));
+    Dropped dropped;
+    ETCFS_CHECK(site.drop(unwanted, dropped));
     if (links.empty() || copy_of == 0) discard_staged(found.mountpoint, site.lineage());
-    const std::uint64_t removed = before - site.snapshots().size() - warnings.size();
-    if (json_) return Json().begin_object().field("removed_snapshots", removed).end().text();
-    return fmt::format("ended the replication of {} (removed snapshots: {})\n",
-                       escape_controls(path_), removed);
+    return report_end(dropped);
   }
 
  private:
+  std::string report_end(const Dropped& dropped) const {
+    for (const std::string& warning : dropped.warnings)
+      err_ << "etcfsctl: warning: " << escape_controls(warning) << '\n';
+    if (Json json; json_) {
+      json.begin_object().field("removed_snapshots", std::uint64_t{dropped.names.size()});
+      json.begin_array("snapshots");
+      for (const std::string& name : dropped.names) json.item(name);
+      return json.end().field("dry_run", dry_run_).end().text();
+    }
+    std::string text =
+        dry_run_ ? fmt::format("would end the replication of {}\n", escape_controls(path_))
+                 : fmt::format("ended the replication of {} (removed snapshots: {})\n",
+                               escape_controls(path_), dropped.names.size());
+    for (const std::string& name : dropped.names)
+      text += fmt::format("{} snapshot {}\n", dry_run_ ? "would remove" : "removed",
+                          escape_controls(name));
+    return text;
+  }
+
   const std::string& path_;
-  const bool json_;
+  const bool json_, dry_run_;
   const std::string peer_;
   std::ostream& err_;
   Progress progress_{err_};
 };
 
 Verb with_link_method(Verb verb, Result<std::string> (LinkCommand::*method)(),
-                      std::shared_ptr<std::string> peer = std::make_shared<std::string>()) {
-  verb.run_without_etcd = [method, peer = std::move(peer)](const Common& common, std::ostream& out,
-                                                           std::ostream& err) {
-    const Result<std::string> text = (LinkCommand(common, *peer, err).*method)();
+                      std::shared_ptr<LinkOptions> options = std::make_shared<LinkOptions>()) {
+  verb.run_without_etcd = [method, options = std::move(options)](
+                              const Common& common, std::ostream& out, std::ostream& err) {
+    const Result<std::string> text = (LinkCommand(common, *options, err).*method)();
     if (!text) return fail(err, text.message());
     out << *text;
     return 0;
@@ -203,14 +159,15 @@ Verb volume_replicas_verb() {
 }
 
 Verb volume_unreplicate_verb() {
-  const auto peer = std::make_shared<std::string>();
+  const auto options = std::make_shared<replication::LinkOptions>();
   return replication::with_link_method(
       {.name = "unreplicate",
        .help = "End a replication on this side, and give up the snapshots that it holds",
-       .options = {text_option("--peer", "PEER", *peer,
-                               "As 'volume replicas' shows it; needed if there are several")},
+       .options = {text_option("--peer", "PEER", options->peer,
+                               "As 'volume replicas' shows it; needed if there are several"),
+                   dry_run_option(options->dry_run)},
        .positionals = {{"PATH", "The volume or the copy"}}},
-      &replication::LinkCommand::unreplicate, peer);
+      &replication::LinkCommand::unreplicate, options);
 }
 
 }  // namespace etcfs::ctl

@@ -2,6 +2,7 @@
 
 #include <algorithm>
 #include <filesystem>
+#include <utility>
 
 #include "base/text.h"
 #include "input/mounts.h"
@@ -82,7 +83,8 @@ Result<void> Receiver::admit_source() {
   admitted_ = *admitted;
   // An interrupted run or a higher --keep may have left snapshots whose space this run needs.
   ETCFS_CHECK(prune(source_.snapshots));
-  wire::Ready ready{.link = admitted_.link, .base = admitted_.base};
+  wire::Ready ready{
+      .link = admitted_.link, .base = admitted_.base, .version = wire::kReceiverVersion};
   if (const auto* shown = shown_snapshot(site_->snapshots(), volume))
     ready.shown = shown->record.replica->id;
   ETCFS_TRY(ready.ended, ended_links());
@@ -131,27 +133,75 @@ void Receiver::discard_abandoned() {
 Result<void> Receiver::transfer(const wire::Begin& begin) {
   ETCFS_CHECK(staging_->begin({begin.id, admitted_.base, begin.offset}));
   ETCFS_TRY(const wire::Commit commit, store_stream());
+  wire::Done done;
+  if (std::exchange(admitted_.replaces, false) && !options_.discard) {
+    ETCFS_TRY(done.kept, keep_replaced());
+  }
   ETCFS_CHECK(apply(begin, commit.changes_bytes));
   admitted_.base = begin.id;
   ETCFS_CHECK(staging_->clear());
-  wire::Done done;
   if (site_->volume().record.replica.copy_of == 0) {
     ETCFS_TRY(done.kept, demote());
   }
-  ETCFS_TRY(done.warnings, prune());
+  ETCFS_CHECK(prune());
+  done.warnings = std::exchange(dropped_.warnings, {});
+  done.removed = std::exchange(dropped_.names, {});
   return channel_.write(FrameKind::kDone, wire::encode(done));
 }
 
 Result<wire::Commit> Receiver::store_stream() {
   Result<Frame> frame = channel_.read();
-  for (; frame && frame->kind == FrameKind::kData; frame = channel_.read())
-    ETCFS_CHECK(staging_->append(frame->payload));
+  for (; frame; frame = channel_.read())
+    if (frame->kind == FrameKind::kData)
+      ETCFS_CHECK(staging_->append(frame->payload));
+    else if (frame->kind == FrameKind::kSize)
+      ETCFS_CHECK(check_room(frame->payload));
+    else
+      break;
   ETCFS_CHECK(staging_->save());
   if (!frame) return frame.failure();
   if (frame->kind != FrameKind::kCommit) return channel_.unexpected(frame->kind);
   Result<wire::Commit> commit = wire::decode_commit(frame->payload);
   if (commit && commit->stream_bytes == staging_->checkpoint().offset) return commit;
   return Err(Reason::kCorrupt, "a part of the changes has not arrived");
+}
+
+// The space of the snapshots that this run has removed returns in the background.
+Result<void> Receiver::check_room(std::string_view size_frame) const {
+  ETCFS_TRY(const wire::Commit size, wire::decode_commit(size_frame).context("a message"));
+  const meta::SnapshotInfo* base = find_snapshot(site_->snapshots(), admitted_.base);
+  const std::uint64_t manifest = size.changes_bytes + (base ? base->record.manifest_bytes : 0);
+  const std::uint64_t needed = size.stream_bytes -
+                               std::min(size.stream_bytes, staging_->stored_bytes()) +
+                               (replaces_a_snapshot() ? 0 : manifest);
+  for (const Time limit = rt::now() + (dropped_.names.empty() ? 1s : 30s);; rt::sleep_for(100ms)) {
+    std::error_code error;
+    const std::uint64_t available = std::filesystem::space(site_->mountpoint(), error).available;
+    if (error || needed <= available) return {};
+    if (rt::now() >= limit)
+      return Err(Reason::kNoSpace,
+                 fmt::format("No space left on device: the transfer needs {}, and {} has {}",
+                             human_bytes(needed), site_->mountpoint(), human_bytes(available)));
+  }
+}
+
+bool Receiver::replaces_a_snapshot() const {
+  const auto is_own = [this](const meta::SnapshotInfo& snapshot) {
+    return snapshot.record.replica->link == admitted_.link && snapshot.record.is_received();
+  };
+  return std::cmp_greater_equal(std::ranges::count_if(site_->snapshots(), is_own), options_.keep);
+}
+
+// No retention removes an ordinary snapshot. Its name lets a repeated run find it.
+Result<std::string> Receiver::keep_replaced() {
+  const meta::ReplicaMark& shown =
+      *shown_snapshot(site_->snapshots(), site_->volume().record)->record.replica;
+  const std::string name =
+      fmt::format("{}-{:08x}", timed_name("before-full", shown.taken), shown.id >> 32);
+  const auto created = site_->call(
+      {.operation = ControlOperation::kCreateSnapshot, .name = name, .volume = site_->volume().id});
+  if (created || created.error() == Reason::kExists) return name;
+  return created.failure().context("cannot keep the copy's files, which --discard would give up");
 }
 
 Result<void> Receiver::apply(const wire::Begin& begin, std::uint64_t changes_bytes) {
@@ -165,6 +215,7 @@ Result<void> Receiver::apply(const wire::Begin& begin, std::uint64_t changes_byt
                      begin.taken,    begin.generation, source_.source};
   request.role = site_->volume().record.replica;
   request.changes_bytes = changes_bytes;
+  request.use_reserve = replaces_a_snapshot();
   if (const auto* base = find_snapshot(site_->snapshots(), admitted_.base))
     request.snapshot = base->id;
   if (const auto* newest = newest_snapshot(site_->snapshots(), admitted_.link))
@@ -191,13 +242,14 @@ Result<std::string> Receiver::demote() {
   return request.name;
 }
 
-Result<std::vector<std::string>> Receiver::prune(const std::vector<std::uint64_t>& spared) {
+Result<void> Receiver::prune(const std::vector<std::uint64_t>& spared) {
   std::uint64_t received = 0;
-  return site_->drop([&](const meta::SnapshotInfo& snapshot) {
+  const auto expired = [&](const meta::SnapshotInfo& snapshot) {
     return snapshot.record.replica->link == admitted_.link &&
            (!snapshot.record.is_received() || ++received > options_.keep) &&
            std::ranges::count(spared, snapshot.record.replica->id) == 0;
-  });
+  };
+  return site_->drop(expired, dropped_);
 }
 
 }  // namespace etcfs::ctl::replication

@@ -24,9 +24,12 @@ class Receiver {
   void discard_abandoned();
   Result<void> transfer(const meta::replication::Begin& begin);
   Result<meta::replication::Commit> store_stream();
+  Result<void> check_room(std::string_view size_frame) const;
+  bool replaces_a_snapshot() const;  // the retention removes one after the next transfer
+  Result<std::string> keep_replaced();
   Result<void> apply(const meta::replication::Begin& begin, std::uint64_t changes_bytes);
   Result<std::string> demote();
-  Result<std::vector<std::string>> prune(const std::vector<std::uint64_t>& spared = {});
+  Result<void> prune(const std::vector<std::uint64_t>& spared = {});
 
   Channel& channel_;
   const std::string directory_;
@@ -34,6 +37,7 @@ class Receiver {
   meta::replication::Open options_;
   meta::replication::Offer source_;
   Admission admitted_;
+  Dropped dropped_;  // since the last report
   std::optional<Site> site_;
   std::optional<StagingFile> staging_;
 };

@@ -38,6 +38,11 @@ Result<SendReport> Sender::run(const wire::Open& open) {
   ETCFS_TRY(ready_, channel_.expect(FrameKind::kReady, wire::decode_ready));
   if (ready_.link == site_.volume().record.replica.copy_of)
     return invalid("both volumes are copies of each other; promote one of them");
+  if (ready_.version == 0 && ready_.shown != 0 && !open.discard &&
+      !find_snapshot(site_.snapshots(), ready_.shown))
+    report_.warnings.emplace_back(
+        "the destination runs release 0.3, which keeps the replaced files only as long as --keep "
+        "says; to save them, hold the copy's previous snapshot now");
   ETCFS_CHECK(adopt_base());
 
   if (const auto* partial = find_snapshot(site_.snapshots(), ready_.partial)) {
@@ -80,6 +85,7 @@ Result<meta::SnapshotInfo> Sender::take_snapshot(std::uint64_t generation) {
       .name = fmt::format("{}-{:08x}", timed_name("replica", now), mark.id >> 32),
       .volume = site_.volume().id};
   request.replica = mark;
+  request.use_reserve = base_ != nullptr;  // which this snapshot replaces
   return site_.add(request);
 }
 
@@ -96,9 +102,12 @@ Result<SentStream> Sender::send(const meta::SnapshotInfo& snapshot, std::uint64_
                           .max_inodes = static_cast<std::uint64_t>(record.limit.inodes),
                           .offset = offset};
   ETCFS_CHECK(channel_.write(FrameKind::kBegin, wire::encode(begin)));
-  const StreamSource source{reader_.device(), base_ ? base_->manifest.get() : nullptr,
-                            *opened->manifest, base_ && base_->record.numbering != record.numbering,
-                            offset};
+  const StreamSource source{reader_.device(),
+                            base_ ? base_->manifest.get() : nullptr,
+                            *opened->manifest,
+                            base_ && base_->record.numbering != record.numbering,
+                            offset,
+                            ready_.version > 0};
   base_ = opened;
   return send_stream(source, channel_, progress_);
 }
@@ -129,6 +138,7 @@ Result<void> Sender::transfer(const meta::SnapshotInfo& snapshot, std::uint64_t 
   report_.changed_inodes += sent.changed_inodes;
   report_.data_bytes += sent.data_bytes;
   if (!done.kept.empty()) report_.kept = done.kept;
+  report_.removed.insert(report_.removed.end(), done.removed.begin(), done.removed.end());
   for (const std::string& warning : done.warnings)
     report_.warnings.push_back("the destination: " + warning);
   reader_.close_all_but_last();
@@ -144,9 +154,10 @@ Result<void> Sender::confirm(const meta::SnapshotInfo& snapshot) {
   return {};
 }
 
-Result<void> Sender::drop(const std::function<bool(const meta::SnapshotInfo&)>& unwanted) {
-  ETCFS_TRY(const auto warnings, site_.drop(unwanted));
-  report_.warnings.insert(report_.warnings.end(), warnings.begin(), warnings.end());
+Result<void> Sender::drop(const Site::Unwanted& unwanted) {
+  Dropped dropped;
+  ETCFS_CHECK(site_.drop(unwanted, dropped));
+  report_.warnings.insert(report_.warnings.end(), dropped.warnings.begin(), dropped.warnings.end());
   return {};
 }
 

@@ -15,6 +15,7 @@ struct SendReport {
   std::string base;         // of the first transfer; empty if everything was sent
   std::string kept;         // see Done
   std::uint64_t changed_inodes = 0, data_bytes = 0, resumed_bytes = 0;
+  std::vector<std::string> removed;  // see Done
   std::vector<std::string> warnings;
 };
 
@@ -34,7 +35,7 @@ class Sender {
   Result<SentStream> send(const meta::SnapshotInfo& snapshot, std::uint64_t offset);
   Result<void> transfer(const meta::SnapshotInfo& snapshot, std::uint64_t offset);
   Result<void> confirm(const meta::SnapshotInfo& snapshot);
-  Result<void> drop(const std::function<bool(const meta::SnapshotInfo&)>& unwanted);
+  Result<void> drop(const Site::Unwanted& unwanted);
 
   Site& site_;
   dump::SnapshotReader& reader_;

@@ -4,6 +4,7 @@
 
 #include <algorithm>
 
+#include "base/text.h"
 #include "ctl/volumes/inventory.h"
 #include "volume/replicas.h"
 
@@ -48,7 +49,7 @@ Result<meta::ControlReply> Site::call(const meta::ControlRequest& request) {
     return Err(Reason::kNoSpace,
                "the shared device has no room for a snapshot; older snapshots and backups may hold "
                "space (see etcfsctl snapshot list)");
-  for (const Reason reason : {Reason::kInvalid, Reason::kNotFound, Reason::kHeld})
+  for (const Reason reason : {Reason::kInvalid, Reason::kNotFound, Reason::kExists, Reason::kHeld})
     if (reply.error == reason_errno(reason)) return Err(reason, reply.message);
   return Err(Reason::kBusy, reply.message);
 }
@@ -80,9 +81,20 @@ Result<void> Site::release(const meta::SnapshotInfo& snapshot) {
   return released || released.error() == Reason::kNotFound ? Result<void>() : released.failure();
 }
 
-Result<std::vector<std::string>> Site::drop(
-    const std::function<bool(const meta::SnapshotInfo&)>& unwanted) {
-  std::vector<std::string> warnings;
+Dropped Site::preview_drop(const Unwanted& unwanted) const {
+  Dropped dropped;
+  for (const meta::SnapshotInfo& snapshot : snapshots_) {
+    if (!unwanted(snapshot)) continue;
+    meta::Holds holds = snapshot.record.holds;
+    holds.erase(meta::kReplicationHold);
+    const auto free = meta::check_not_held(holds, "snapshot " + in_quotes(snapshot.record.name));
+    free ? dropped.names.push_back(snapshot.record.name)
+         : dropped.warnings.push_back(free.message());
+  }
+  return dropped;
+}
+
+Result<void> Site::drop(const Unwanted& unwanted, Dropped& dropped) {
   for (auto snapshot = snapshots_.begin(); snapshot != snapshots_.end();) {
     if (!unwanted(*snapshot)) {
       ++snapshot;
@@ -92,12 +104,14 @@ Result<std::vector<std::string>> Site::drop(
     const auto removed =
         call({.operation = meta::ControlOperation::kRemoveSnapshot, .snapshot = snapshot->id});
     if (!removed && removed.error() == Reason::kHeld)
-      warnings.push_back(removed.message());
+      dropped.warnings.push_back(removed.message());
     else if (!removed && removed.error() != Reason::kNotFound)
       return removed.failure();
+    else
+      dropped.names.push_back(snapshot->record.name);
     snapshot = snapshots_.erase(snapshot);
   }
-  return warnings;
+  return {};
 }
 
 }  // namespace etcfs::ctl::replication

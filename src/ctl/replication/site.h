@@ -16,13 +16,18 @@ const meta::SnapshotInfo* shown_snapshot(const Snapshots& snapshots, const meta:
 // A name with the time, such as "replica-20261130T204716Z".
 std::string timed_name(std::string_view prefix, std::int64_t seconds);
 
+struct Dropped {
+  std::vector<std::string> names;
+  std::vector<std::string> warnings;  // for each snapshot that stays because someone else holds it
+};
+
 class Site {
  public:
   Site(const std::string& mountpoint, Progress& progress)
       : client_(mountpoint), progress_(progress) {}
 
-  // The reasons kNoSpace (of the device), kInvalid, kNotFound and kHeld are kept. Any other is
-  // kBusy.
+  // The reasons kNoSpace (of the device), kInvalid, kNotFound, kExists and kHeld are kept. Any
+  // other is kBusy.
   Result<meta::ControlReply> call(const meta::ControlRequest& request);
 
   // Makes this the volume that the remaining functions work on, and reads its snapshots. Volume 0
@@ -37,10 +42,10 @@ class Site {
   // Sends a request that creates a snapshot, and adds that to snapshots().
   Result<meta::SnapshotInfo> add(const meta::ControlRequest& request);
   Result<void> release(const meta::SnapshotInfo& snapshot);  // the hold of replication
-  // Removes the snapshots that `unwanted` accepts; it sees the newest first. Returns a warning for
-  // each one that stays because someone else holds it.
-  Result<std::vector<std::string>> drop(
-      const std::function<bool(const meta::SnapshotInfo&)>& unwanted);
+  // Removes the snapshots that `unwanted` accepts, which sees the newest first.
+  using Unwanted = std::function<bool(const meta::SnapshotInfo&)>;
+  Result<void> drop(const Unwanted& unwanted, Dropped& dropped);
+  Dropped preview_drop(const Unwanted& unwanted) const;
 
  private:
   volume::Client client_;

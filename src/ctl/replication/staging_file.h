@@ -24,6 +24,7 @@ class StagingFile {
 
   Result<void> lock();
   const Checkpoint& checkpoint() const { return saved_; }
+  std::uint64_t stored_bytes() const { return written_.offset; }  // that have their space
 
   // Continues after checkpoint(), or else starts at offset 0.
   Result<void> begin(const Checkpoint& from);

@@ -23,9 +23,11 @@ class StreamSender {
               volume::write_changes(source_.base, source_.snapshot, sink, source_.cloned));
     ETCFS_CHECK(send(std::string(-position_ % kBlockBytes, '\0')));
     total_ = position_ + changes.data_blocks * kBlockBytes;
+    const meta::replication::Commit commit{changes.bytes, total_};
+    if (source_.announce_size) ETCFS_CHECK(channel_.write(FrameKind::kSize, encode(commit)));
     for (const auto& [ino, extent] : changes.data) ETCFS_CHECK(add_blocks(ino, extent));
     ETCFS_CHECK(send_batch());
-    return SentStream{{changes.bytes, total_}, changes.inodes, changes.data_blocks * kBlockBytes};
+    return SentStream{commit, changes.inodes, changes.data_blocks * kBlockBytes};
   }
 
  private:

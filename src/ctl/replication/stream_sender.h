@@ -15,6 +15,7 @@ struct StreamSource {
   volume::Manifest& snapshot;
   bool cloned = false;       // see volume::write_changes()
   std::uint64_t offset = 0;  // the receiver has the bytes before it
+  bool announce_size = false;
 };
 
 struct SentStream {

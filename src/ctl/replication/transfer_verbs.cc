@@ -1,5 +1,6 @@
 // etcfsctl volume replicate and volume receive.
 #include <fmt/format.h>
+#include <unistd.h>
 
 #include <filesystem>
 
@@ -19,6 +20,7 @@ struct ReplicateOptions {
   meta::replication::Open open{.keep = 2};
   std::string via, command, device;
   Nanos idle_timeout = kDefaultIdleTimeout;
+  bool yes = false;
 };
 
 class ReplicateCommand {
@@ -30,6 +32,7 @@ class ReplicateCommand {
     if (const char* problem = usage_problem())
       return context_.fail(fmt::format("{} (see etcfsctl volume replicate --help)", problem),
                            kUsage);
+    if (!is_confirmed()) return context_.fail("nothing was done");
     const Result<SendReport> sent = replicate();
     progress_.clear();
     const std::string ending = transport_.close();
@@ -45,9 +48,20 @@ class ReplicateCommand {
     const meta::replication::Open& open = options_.open;
     if (!options_.via.empty() && !options_.command.empty()) return "pass either --via or --command";
     if (open.keep == 0 || open.keep > kMaxKept) return "--keep must be between 1 and 1000";
-    if ((open.force || open.discard) && !open.reverse)
-      return "--force and --discard need --reverse";
+    if (open.force && !open.reverse) return "--force needs --reverse";
+    if (open.discard && !open.reverse && !open.full) return "--discard needs --reverse or --full";
     return nullptr;
+  }
+
+  // Scripts have passed --discard without --yes since release 0.3, so only a terminal is asked.
+  bool is_confirmed() const {
+    if (!options_.open.discard || options_.yes || ::isatty(STDIN_FILENO) != 1) return true;
+    const std::string& destination = context_.common.operands[1];
+    return context_.confirm(
+        fmt::format("This permanently deletes the files of {} that {} does not have.\n"
+                    "Type the name of the destination volume to continue: ",
+                    in_quotes(destination), in_quotes(path_)),
+        split_name(destination).second);
   }
 
   std::vector<std::string> receiver_command() const {
@@ -80,7 +94,9 @@ class ReplicateCommand {
       sent.kept.empty() ? json.null_field("kept_snapshot") : json.field("kept_snapshot", sent.kept);
       json.field("changed_inodes", sent.changed_inodes).field("data_bytes", sent.data_bytes);
       json.field("sent_bytes", channel_->bytes_written());
-      context_.out << json.field("resumed_bytes", sent.resumed_bytes).end().text();
+      json.field("resumed_bytes", sent.resumed_bytes).begin_array("removed_snapshots");
+      for (const std::string& name : sent.removed) json.item(name);
+      context_.out << json.end().end().text();
       return;
     }
     context_.out << fmt::format(
@@ -91,6 +107,8 @@ class ReplicateCommand {
     if (!sent.kept.empty())
       context_.out << fmt::format("its previous files are in the snapshot {}\n",
                                   escape_controls(sent.kept));
+    for (const std::string& name : sent.removed)
+      context_.out << "removed the copy's snapshot " << escape_controls(name) << '\n';
   }
 
   const ReplicateOptions& options_;
@@ -146,7 +164,8 @@ Verb volume_replicate_verb() {
                   flag_option("--force", open.force,
                               "With --reverse: even if the destination was promoted more recently"),
                   flag_option("--discard", open.discard,
-                              "With --reverse: keep no snapshot of the destination's files"),
+                              "With --reverse or --full: keep no snapshot of the replaced files"),
+                  flag_option("--yes", options->yes, "Do not ask before --discard"),
                   flag_option("--full", open.full,
                               "Send everything, even to the copy of another volume"),
                   replication::idle_option(options->idle_timeout),

@@ -13,7 +13,7 @@ namespace {
 
 struct ChangeArguments {
   std::optional<std::string> keep_as;
-  bool discard = false, yes = false, wait = false, force = false;
+  bool discard = false, yes = false, wait = false, force = false, dry_run = false;
 };
 
 // One run of a sub-verb. Each public method returns the exit status.
@@ -34,6 +34,7 @@ class ChangeCommand {
     if (!volumes) return kFailed;
     if (!volumes->contains(lineage)) return fail(err_, "the snapshot's volume has been removed");
     const meta::VolumeInfo& old = volumes->at(lineage);
+    if (arguments_.dry_run) return report_dry_rollback(*target, old);
     if (arguments_.discard && !arguments_.yes && !confirm_discard(old))
       return fail(err_, "nothing was done");
     const meta::ControlReply reply = send_rollback(client, lineage, target->snapshot.id);
@@ -162,6 +163,25 @@ class ChangeCommand {
            (old.record.origin.v == 0 || await_released(client, err_, old.record.origin) == 0);
   }
 
+  int report_dry_rollback(const MountedSnapshot& target, const meta::VolumeInfo& volume) {
+    const meta::Volume& record = volume.record;
+    if (record.replica.copy_of != 0)
+      return fail(err_, "the volume is the copy of another; promote it first");
+    if (const auto free = meta::check_not_held(record.holds, "volume " + in_quotes(record.name));
+        !free && arguments_.discard)
+      return fail(err_, free.message());
+    const std::string where = path_of(target.mountpoint, volume);
+    if (Json json; common_.json)
+      out_ << describe(json.begin_object(), where, volume).field("dry_run", true).end().text();
+    else
+      out_ << fmt::format("would roll volume {} back to snapshot {} of {}, and {}\n",
+                          shown(where, volume), in_quotes(target.snapshot.record.name),
+                          utc({.sec = target.snapshot.record.created}),
+                          arguments_.discard ? "delete all changes that no snapshot has"
+                                             : "keep the present state as a snapshot");
+    return 0;
+  }
+
   void report_rollback(const std::string& where, const meta::SnapshotInfo& target,
                        const meta::ControlReply& reply) {
     const meta::VolumeInfo& volume = reply.volumes.at(0);
@@ -170,7 +190,7 @@ class ChangeCommand {
       describe(json.begin_object(), where, volume);
       reply.snapshots.empty() ? json.null_field("kept_as")
                               : json.field("kept_as", reply.snapshots[0].record.name);
-      out_ << json.end().text();
+      out_ << json.field("dry_run", false).end().text();
       return;
     }
     out_ << fmt::format("rolled volume {} back to snapshot {}; {}\n", shown(where, volume),
@@ -221,6 +241,7 @@ Verb volume_rollback_verb() {
                     keep_as},
                    flag_option("--discard", arguments->discard, "Do not keep the previous state"),
                    flag_option("--yes", arguments->yes, "Do not ask before --discard"),
+                   dry_run_option(arguments->dry_run),
                    flag_option("-w,--wait", arguments->wait,
                                "Wait until the previous state's records are deleted")},
        .positionals = {{"PATH", "The snapshot; or, with NAME, its volume"},

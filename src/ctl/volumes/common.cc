@@ -200,11 +200,15 @@ std::vector<Option> limit_options(Limits& limits, const std::string& default_tex
     limits.max_metadata = meta::kAutomaticLimit;
     return {};
   };
-  return {{"--size", "SIZE", "Limit of the file data, such as 10G or 1.5T" + end,
-           limit_setter(limits.max_blocks, input::parse_size, kBlockBytes,
-                        "an absolute size such as 10G")},
+  const auto set_size = [&limits](const std::string& text) {
+    const std::uint64_t bytes = input::parse_count(text).value_or(0);
+    limits.size_lacks_unit = bytes > 0 && bytes < kMiB && bytes % kBlockBytes != 0;
+    return limit_setter(limits.max_blocks, input::parse_size, kBlockBytes,
+                        "an absolute size such as 10G")(text);
+  };
+  return {{"--size", "SIZE", "Limit of the file data, such as 10G or 1.5T" + end, set_size},
           {"--inodes", "N", "Limit of the number of files and directories" + end,
-           limit_setter(limits.max_inodes, input::parse_count, 1, "an absolute count")},
+           limit_setter(limits.max_inodes, parse_typed_count, 1, "an absolute count")},
           {"--metadata", "SIZE",
            "Limit of the names, attributes and extents in etcd, 'none', or 'auto' to follow the "
            "other limits (default: " +
@@ -245,7 +249,14 @@ std::uint64_t cluster_bytes(const meta::VolumeInfo& volume) {
   return volume.overwrite == meta::Overwrite::kInPlace && blocks > 1 ? blocks * kBlockBytes : 0;
 }
 
+void warn_about_units(std::ostream& err, const Limits& limits) {
+  if (limits.size_lacks_unit)
+    err << "etcfsctl: warning: --size has no unit, so it counts bytes; write 500M or 500G, for "
+           "example\n";
+}
+
 void warn_about_limits(std::ostream& err, const Limits& limits, const meta::VolumeInfo& volume) {
+  warn_about_units(err, limits);
   const meta::Amount usage = volume.usage, limit = volume.record.limit;
   if (!usage.within({.blocks = limit.blocks}))
     err << fmt::format(

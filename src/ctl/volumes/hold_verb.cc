@@ -6,6 +6,7 @@
 #include "base/text.h"
 #include "ctl/backup/backup_file.h"
 #include "ctl/volumes/inventory.h"
+#include "ctl/volumes/operands.h"
 
 namespace etcfs::ctl {
 namespace {
@@ -101,6 +102,8 @@ class HoldCommand {
     (target->kind == "volume" ? request.volume : request.snapshot) = target->id;
     const meta::ControlReply reply = send(*client_, request, err_);
     if (reply.error != 0) return kFailed;
+    if (operation == meta::ControlOperation::kPlaceHold && target->kind == "volume")
+      warn_if_snapshot(target->id, tag);
     const meta::Holds& holds =
         reply.volumes.empty() ? reply.snapshots.at(0).record.holds : reply.volumes[0].record.holds;
     if (common_.json) {
@@ -113,6 +116,15 @@ class HoldCommand {
                           in_quotes(tag), target->text());
     }
     return 0;
+  }
+
+  void warn_if_snapshot(VolumeId volume, const std::string& tag) {
+    std::ostream nowhere(nullptr);
+    const auto named =
+        list_snapshots(*client_, nowhere, {.volume = volume, .name = tag, .live_only = true});
+    if (named && !named->empty())
+      err_ << "etcfsctl: warning: the hold is on the volume, and does not protect its snapshot "
+           << in_quotes(tag) << "; for that, add a tag after the snapshot's name\n";
   }
 
   std::optional<Holdable> find_by_path() const {
@@ -184,10 +196,15 @@ Verb hold_sub_verb(std::string name, std::string help, int (HoldCommand::*method
   const auto options = std::make_shared<HoldOptions>();
   Verb verb{.name = std::move(name), .help = std::move(help)};
   if (method == &HoldCommand::list) {
-    verb.positionals = {{"PATH", "A volume or snapshot; or the mount point, for all holds"}};
+    verb.positionals = {{"PATH", "A volume or snapshot; or the mount point, for all holds"},
+                        {"NAME", "A snapshot of that volume", /*optional=*/true}};
+    verb.normalize = join_snapshot_operands(1);
   } else {
     verb.positionals = {{"PATH", "A volume or snapshot; or the mount point, with an option"},
-                        {"TAG", "Names the hold, such as its reason"}};
+                        {"TAG", "Names the hold, such as its reason"},
+                        {"SNAPSHOT_TAG", "With this as the tag, TAG names a snapshot of the volume",
+                         /*optional=*/true}};
+    verb.normalize = join_snapshot_operands(2);
     verb.options = {
         text_option("--backup", "FILE", options->backup,
                     "The backup with this file, or whose snapshot has this name"),

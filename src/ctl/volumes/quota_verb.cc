@@ -1,13 +1,10 @@
 // etcfsctl quota and its sub-verbs (docs/quotas.md).
 #include <fmt/format.h>
-#include <grp.h>
-#include <pwd.h>
 
-#include <cerrno>
-#include <charconv>
+#include <algorithm>
 
 #include "base/text.h"
-#include "ctl/volumes/common.h"
+#include "ctl/volumes/owners.h"
 #include "meta/schema/quota_keys.h"
 
 namespace etcfs::ctl {
@@ -20,51 +17,6 @@ struct QuotaArguments {
   std::vector<Owner> owners;
   bool numeric = false;
 };
-
-// Calls one of getpwnam_r and its relatives, and passes the entry to `take` if there is one.
-template <class Entry, class Key, class Take>
-void look_up_account(int (*get)(Key, Entry*, char*, std::size_t, Entry**), Key key, Take take) {
-  for (std::vector<char> buffer(16 * kKiB); buffer.size() <= 64 * kMiB;
-       buffer.resize(2 * buffer.size())) {
-    Entry entry{};
-    Entry* found = nullptr;
-    if (get(key, &entry, buffer.data(), buffer.size(), &found) == ERANGE) continue;
-    if (found != nullptr) take(*found);
-    return;
-  }
-}
-
-std::string account_name(Owner owner) {
-  std::string name;
-  if (owner.kind == Owner::Kind::kUser)
-    look_up_account(::getpwuid_r, owner.id, [&](const passwd& user) { name = user.pw_name; });
-  else
-    look_up_account(::getgrgid_r, owner.id, [&](const group& of) { name = of.gr_name; });
-  return name;
-}
-
-const char* owner_kind_name(Owner::Kind kind) {
-  return kind == Owner::Kind::kUser ? "user" : "group";
-}
-
-// A number is always an ID, so that it means the same on every host.
-Result<Owner> parse_owner_argument(Owner::Kind kind, const std::string& text) {
-  std::optional<std::uint32_t> id;
-  if (!text.empty() && text.find_first_not_of("0123456789") == std::string::npos) {
-    std::uint32_t number = 0;
-    if (std::from_chars(text.data(), text.data() + text.size(), number).ec != std::errc() ||
-        number == UINT32_MAX)
-      return invalid(in_quotes(text) + " is above the largest ID, 4294967294");
-    id = number;
-  } else if (kind == Owner::Kind::kUser) {
-    look_up_account(::getpwnam_r, text.c_str(), [&](const passwd& user) { id = user.pw_uid; });
-  } else {
-    look_up_account(::getgrnam_r, text.c_str(), [&](const group& of) { id = of.gr_gid; });
-  }
-  if (id) return Owner{kind, *id};
-  return invalid(fmt::format("this host knows no {} {}; pass its number", owner_kind_name(kind),
-                             in_quotes(text)));
-}
 
 // One run of a sub-verb. Each method returns the exit status.
 class QuotaCommand {
@@ -96,6 +48,7 @@ class QuotaCommand {
       changed.push_back(reply.owners.at(0));
       print_change(changed.back());
     }
+    warn_about_units(err_, limits);
     if (common_.json) out_ << json_list(changed, /*after_set=*/true);
     return 0;
   }
@@ -121,7 +74,8 @@ class QuotaCommand {
       shown.push_back(info == reply.owners.end() ? meta::OwnerInfo{owner} : *info);
     }
     if (arguments_.owners.empty()) shown = std::move(reply.owners);
-    out_ << (common_.json ? json_list(shown, /*after_set=*/false) : table(shown));
+    out_ << (common_.json ? json_list(shown, /*after_set=*/false)
+                          : owners_as_table(shown, arguments_.numeric));
     return 0;
   }
 
@@ -144,41 +98,9 @@ class QuotaCommand {
                           limit.inodes == 0 ? "none" : std::to_string(limit.inodes));
   }
 
-  std::string name_of(Owner owner) const { return arguments_.numeric ? "" : account_name(owner); }
-
-  // `set` learns the usage only of an owner with a limit.
   std::string json_list(const std::vector<meta::OwnerInfo>& owners, bool after_set) const {
     Json json;
-    const auto number = [&json](const char* key, bool known, std::int64_t value) {
-      known ? json.field(key, static_cast<std::uint64_t>(std::max<std::int64_t>(value, 0)))
-            : json.null_field(key);
-    };
-    json.begin_object().begin_array("owners");
-    for (const auto& [owner, usage, limit] : owners) {
-      json.begin_object().field("kind", owner_kind_name(owner.kind));
-      json.field("id", std::uint64_t{owner.id});
-      const std::string name = name_of(owner);
-      name.empty() ? json.null_field("name") : json.field("name", name);
-      const bool counted = !after_set || limit != meta::Amount{};
-      number("used_bytes", counted, usage.blocks * std::int64_t{kBlockBytes});
-      number("limit_bytes", limit.blocks != 0, limit.blocks * std::int64_t{kBlockBytes});
-      number("used_inodes", counted, usage.inodes);
-      number("limit_inodes", limit.inodes != 0, limit.inodes);
-      json.end();
-    }
-    return json.end().end().text();
-  }
-
-  std::string table(const std::vector<meta::OwnerInfo>& owners) const {
-    Table table({"KIND", "ID", "USED", "SIZE LIMIT", "INODES", "INODE LIMIT", "NAME"});
-    for (const auto& [owner, usage, limit] : owners) {
-      const std::string name = name_of(owner);
-      table.row({owner_kind_name(owner.kind), std::to_string(owner.id), size_text(usage.blocks),
-                 limit.blocks == 0 ? "-" : size_text(limit.blocks), std::to_string(usage.inodes),
-                 limit.inodes == 0 ? "-" : std::to_string(limit.inodes),
-                 name.empty() ? "-" : name});
-    }
-    return table.text();
+    return add_owners(json.begin_object(), owners, arguments_.numeric, after_set).end().text();
   }
 
   const QuotaArguments& arguments_;

@@ -6,7 +6,6 @@
 
 #include "base/text.h"
 #include "ctl/volumes/inventory.h"
-#include "input/values.h"
 
 namespace etcfs::ctl {
 namespace {
@@ -21,21 +20,13 @@ Option period_option(const std::string& name, const std::string& periods,
   return {"--" + name, "N",
           "Keep one snapshot for each of the last N " + periods + " (default: unchanged)",
           [&count](const std::string& text) -> Result<void> {
-            const auto value = input::parse_count(text);
+            const auto value = parse_typed_count(text);
             if (!value || *value > meta::kMaxScheduleCount)
               return invalid(fmt::format("{} is not a count from 0 to {}", in_quotes(text),
                                          meta::kMaxScheduleCount));
             count = static_cast<std::uint32_t>(*value);
             return {};
           }};
-}
-
-std::string schedule_text(meta::Schedule schedule) {
-  std::string text;
-  for (const meta::SchedulePeriod& period : meta::kSchedulePeriods)
-    if (const std::uint32_t count = schedule.*period.count)
-      text += fmt::format("{}{} {}", text.empty() ? "" : ", ", count, period.name);
-  return text;
 }
 
 Json& describe_schedule(Json& json, const std::string& path, const meta::VolumeInfo& volume) {
@@ -151,6 +142,14 @@ int run_schedule(ScheduleOptions options, const Common& common, std::ostream& ou
 }
 
 }  // namespace
+
+std::string schedule_text(meta::Schedule schedule) {
+  std::string text;
+  for (const meta::SchedulePeriod& period : meta::kSchedulePeriods)
+    if (const std::uint32_t count = schedule.*period.count)
+      text += fmt::format("{}{} {}", text.empty() ? "" : ", ", count, period.name);
+  return text;
+}
 
 Verb snapshot_schedule_verb() {
   const auto options = std::make_shared<ScheduleOptions>();

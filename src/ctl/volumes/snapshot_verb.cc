@@ -8,6 +8,7 @@
 #include "base/text.h"
 #include "ctl/diff/diff_verb.h"
 #include "ctl/volumes/inventory.h"
+#include "ctl/volumes/operands.h"
 #include "ctl/volumes/schedule_verb.h"
 
 namespace etcfs::ctl {
@@ -17,7 +18,7 @@ using Operation = meta::ControlOperation;
 
 struct RemoveOptions {
   std::uint64_t id = 0;
-  bool wait = false;
+  bool wait = false, dry_run = false;
 };
 
 // The snapshots that a path selects: those of a volume, or all if it is the mount point.
@@ -185,14 +186,32 @@ int narrow(Selection& selection, const Common& common, SnapshotId id, std::ostre
   return 0;
 }
 
-// Turns the single operand VOLUME_PATH/.snapshots/NAME into VOLUME_PATH and NAME.
-bool split_snapshot_path(std::vector<std::string>& operands) {
-  if (operands.size() != 1) return false;
-  const auto [directory, name] = split_name(operands[0]);
-  const auto [volume, snapshots] = split_name(directory);
-  if (snapshots != meta::kSnapshotsName) return false;
-  operands = {volume, name};
-  return true;
+int report_dry_removal(const Selection& selection, const std::string& path, bool as_json,
+                       std::ostream& out, std::ostream& err) {
+  const meta::SnapshotInfo& snapshot = selection.snapshots.front();
+  const std::string& name = snapshot.record.name;
+  if (const auto free = meta::check_not_held(snapshot.record.holds, "snapshot " + in_quotes(name));
+      !free)
+    return fail(err, free.message());
+  volume::Client client(selection.mountpoint);
+  const auto sized = list_snapshots(client, err, {.snapshot = snapshot.id, .with_space = true});
+  if (!sized) return kFailed;
+  const std::uint64_t bytes = sized->empty() ? 0 : sized->front().exclusive_blocks * kBlockBytes;
+  if (as_json) {
+    Json json;
+    json.begin_object().field("id", snapshot.id.v).field("name", name);
+    json.field("clones", snapshot.clones).field("dry_run", true);
+    out << json.field("exclusive_bytes", bytes).end().text();
+  } else {
+    out << fmt::format("would remove snapshot {}, which alone keeps {}\n",
+                       escape_controls(path.empty() ? name : path), human_bytes(bytes));
+  }
+  return 0;
+}
+
+Result<void> accept_snapshot_path(std::vector<std::string>& operands) {
+  split_snapshot_path(operands);
+  return {};
 }
 
 int remove(const RemoveOptions& options, Common common, std::ostream& out, std::ostream& err) {
@@ -213,6 +232,7 @@ int remove(const RemoveOptions& options, Common common, std::ostream& out, std::
   if (const int status = narrow(*selection, common, SnapshotId(options.id), err)) return status;
   const meta::SnapshotInfo& snapshot = selection->snapshots.front();
   const std::string path = snapshot_path(selection->volume_path(snapshot), snapshot);
+  if (options.dry_run) return report_dry_removal(*selection, path, common.json, out, err);
   volume::Client client(selection->mountpoint);
   const auto reply =
       send(client, {.operation = Operation::kRemoveSnapshot, .snapshot = snapshot.id}, err);
@@ -222,7 +242,7 @@ int remove(const RemoveOptions& options, Common common, std::ostream& out, std::
   if (common.json) {
     Json json;
     json.begin_object().field("id", snapshot.id.v).field("name", snapshot.record.name);
-    out << json.field("clones", snapshot.clones).end().text();
+    out << json.field("clones", snapshot.clones).field("dry_run", false).end().text();
     return 0;
   }
   out << "removed snapshot " << escape_controls(path.empty() ? snapshot.record.name : path);
@@ -240,6 +260,7 @@ Verb remove_snapshot_verb() {
       .name = "remove",
       .help = "Delete a snapshot",
       .options = {count_option("--id", options->id, "The ID from the list, instead of NAME"),
+                  dry_run_option(options->dry_run),
                   flag_option("-w,--wait", options->wait, "Wait until the space has returned")},
       .positionals = {{"PATH",
                        "The snapshot; with NAME or --id its volume, or the mount point for a "
@@ -257,15 +278,17 @@ Verb snapshot_verb() {
   verb.sub_verbs.push_back(
       {.name = "create",
        .help = "Create the snapshot VOLUME_PATH/.snapshots/NAME while all nodes keep writing",
-       .positionals = {{"VOLUME_PATH", "The volume's root directory"},
+       .positionals = {{"PATH", "The volume; or the path of the new snapshot"},
                        {"NAME", "Default: the time in UTC, such as 20261130T204716Z",
                         /*optional=*/true}},
+       .normalize = accept_snapshot_path,
        .run_without_etcd = create});
   verb.sub_verbs.push_back(
       {.name = "list",
        .help = "List snapshots with the space that they hold",
-       .positionals = {{"VOLUME_PATH", "The volume; or the mount point, for all snapshots"},
+       .positionals = {{"PATH", "A volume or a snapshot; or the mount point, for all snapshots"},
                        {"NAME", "Show only snapshots of this name", /*optional=*/true}},
+       .normalize = accept_snapshot_path,
        .run_without_etcd = list});
   verb.sub_verbs.push_back(snapshot_diff_verb());
   verb.sub_verbs.push_back(remove_snapshot_verb());

@@ -11,6 +11,8 @@
 #include "ctl/replication/verbs.h"
 #include "ctl/volumes/change_verbs.h"
 #include "ctl/volumes/inventory.h"
+#include "ctl/volumes/operands.h"
+#include "ctl/volumes/report_verbs.h"
 #include "meta/schema/overwrite.h"
 
 namespace etcfs::ctl {
@@ -22,7 +24,7 @@ struct Arguments {
   Limits limits;
   std::string parent;
   bool read_only = false, read_write = false;
-  bool yes = false, force = false, wait = false;
+  bool yes = false, force = false, wait = false, dry_run = false;
 };
 
 // One run of a sub-verb. Each method returns the exit status.
@@ -68,8 +70,7 @@ class VolumeCommand {
   }
 
   int resize() {
-    if (!arguments_.limits.max_blocks && !arguments_.limits.max_inodes &&
-        !arguments_.limits.max_metadata) {
+    if (!has_limits()) {
       fail(err_, "--size, --inodes or --metadata is required (see etcfsctl volume resize --help)");
       return kUsage;
     }
@@ -80,11 +81,12 @@ class VolumeCommand {
   }
 
   int set() {
-    if (!arguments_.limits.overwrite && arguments_.limits.cluster_blocks == 0 &&
-        !arguments_.read_only && !arguments_.read_write) {
+    const bool has_modes = arguments_.limits.overwrite || arguments_.limits.cluster_blocks != 0 ||
+                           arguments_.read_only || arguments_.read_write;
+    if (!has_modes && !has_limits()) {
       fail(err_,
-           "--cluster-size, --read-only, --read-write or --overwrite is required (see etcfsctl "
-           "volume set --help)");
+           "a limit, --cluster-size, --read-only, --read-write or --overwrite is required (see "
+           "etcfsctl volume set --help)");
       return kUsage;
     }
     if (arguments_.read_only && arguments_.read_write) {
@@ -93,29 +95,12 @@ class VolumeCommand {
     }
     const auto found = find();
     if (!found) return kFailed;
-    return change(found->mountpoint, "changed",
-                  {.operation = Operation::kSetVolume, .volume = found->volume.id});
-  }
-
-  int list() {
-    const auto directory = resolve_directory(path());
-    if (!directory) return fail(err_, directory.message());
-    std::optional<std::vector<meta::VolumeInfo>> volumes;
-    if (common_.operands.size() == 1) {
-      volume::Client client(directory->mountpoint);
-      volumes = list_volumes(client, err_);
-    } else if (const auto found = find()) {
-      volumes = {found->volume};
-    }
-    if (!volumes) return kFailed;
-    if (common_.json) {
-      out_ << json_list(directory->mountpoint, *volumes);
-      return 0;
-    }
-    const auto origins = describe_origins(directory->mountpoint, *volumes);
-    if (!origins) return kFailed;
-    out_ << table(directory->mountpoint, *volumes, *origins);
-    return 0;
+    meta::ControlRequest request{.operation = Operation::kResizeVolume, .volume = found->volume.id};
+    if (!has_modes) return change(found->mountpoint, "changed", request);
+    volume::Client client(found->mountpoint);
+    if (has_limits() && send(client, with_limits(request), err_).error != 0) return kFailed;
+    request.operation = Operation::kSetVolume;
+    return change(found->mountpoint, "changed", request);
   }
 
   int remove() {
@@ -129,6 +114,8 @@ class VolumeCommand {
     if (!snapshots->empty() && !arguments_.force)
       return fail(err_, fmt::format("volume {} has {}: remove them first, or pass --force",
                                     in_quotes(name()), snapshot_count(snapshots->size())));
+    if (arguments_.dry_run)
+      return report_removal(path_of(found->mountpoint, volume), volume, *snapshots);
     if (!arguments_.yes && !confirm_removal(snapshots->size()))
       return fail(err_, "nothing was done");
 
@@ -148,37 +135,13 @@ class VolumeCommand {
     forget_path(path() + '/' + name());
     replication::discard_staged(found->mountpoint, volume.record.lineage_of(volume.id));
     if (arguments_.wait && !await_space(client, volume, *snapshots)) return kFailed;
-    report_removal(where, volume, snapshots->size());
-    return 0;
+    return report_removal(where, volume, *snapshots);
   }
 
  private:
   const std::string& path() const { return operands_[0]; }
   const std::string& name() const { return operands_[1]; }
-
-  // The volume NAME in the directory MOUNTPOINT. A symbolic link of that name does not count.
-  // A single operand is the volume's path, and is split into these two.
-  std::optional<MountedVolume> find() {
-    if (operands_.size() == 1) {
-      if (const auto volume = resolve_volume(path()); !volume) {
-        fail(err_, volume.message());
-        return std::nullopt;
-      }
-      const auto [directory, last] = split_name(path());
-      operands_ = {directory, last};
-    }
-    const auto parent = resolve_directory(path());
-    if (!parent) {
-      fail(err_, parent.message());
-      return std::nullopt;
-    }
-    volume::Client client(parent->mountpoint);
-    const auto volumes = find_volume(client, err_, parent->ino, name());
-    if (!volumes) return std::nullopt;
-    if (!volumes->empty()) return MountedVolume{parent->mountpoint, volumes->front()};
-    fail(err_, fmt::format("{} has no volume {}", path(), in_quotes(name())));
-    return std::nullopt;
-  }
+  std::optional<MountedVolume> find() { return find_volume_operand(operands_, err_); }
 
   // The daemon checks this too, but only after the question.
   Result<void> check_holds(const meta::VolumeInfo& volume,
@@ -216,11 +179,21 @@ class VolumeCommand {
     return std::nullopt;
   }
 
-  // Sends a request that takes limits and returns the volume.
-  int change(const std::string& mountpoint, const char* action, meta::ControlRequest request) {
+  bool has_limits() const {
+    const Limits& limits = arguments_.limits;
+    return limits.max_blocks || limits.max_inodes || limits.max_metadata;
+  }
+
+  meta::ControlRequest with_limits(meta::ControlRequest request) const {
     request.max_blocks = arguments_.limits.max_blocks;
     request.max_inodes = arguments_.limits.max_inodes;
     request.max_metadata = arguments_.limits.max_metadata;
+    return request;
+  }
+
+  // Sends a request that takes limits and returns the volume.
+  int change(const std::string& mountpoint, const char* action, meta::ControlRequest request) {
+    request = with_limits(std::move(request));
     request.overwrite = arguments_.limits.overwrite;
     request.cluster_blocks = arguments_.limits.cluster_blocks;
     if (arguments_.read_only || arguments_.read_write) request.read_only = arguments_.read_only;
@@ -260,76 +233,6 @@ class VolumeCommand {
     return 0;
   }
 
-  static std::string json_list(const std::string& mountpoint,
-                               const std::vector<meta::VolumeInfo>& volumes) {
-    Json json;
-    json.begin_object().begin_array("volumes");
-    for (const meta::VolumeInfo& volume : volumes)
-      describe(json.begin_object(), path_of(mountpoint, volume), volume).end();
-    return json.end().end().text();
-  }
-
-  // The path of each origin of these volumes, or else its name and ID.
-  std::optional<std::map<SnapshotId, std::string>> describe_origins(
-      const std::string& mountpoint, const std::vector<meta::VolumeInfo>& volumes) {
-    std::map<SnapshotId, std::string> texts;
-    for (const meta::VolumeInfo& volume : volumes)
-      if (const SnapshotId id = volume.record.origin; id.v != 0)
-        texts[id] = fmt::format("snapshot {}", id.v);
-    if (texts.empty()) return texts;
-    volume::Client client(mountpoint);
-    auto origins = list_snapshots(
-        client, err_, {.snapshot = texts.size() == 1 ? texts.begin()->first : SnapshotId{}});
-    if (!origins) return std::nullopt;
-    std::erase_if(*origins, [&texts](const auto& origin) { return !texts.contains(origin.id); });
-    std::set<VolumeId> ids;
-    for (const meta::SnapshotInfo& origin : *origins) ids.insert(origin.record.volume);
-    const auto homes = live_volumes(client, err_, std::move(ids));
-    if (!homes) return std::nullopt;
-    for (const meta::SnapshotInfo& origin : *origins) {
-      const auto home = homes->find(origin.record.volume);
-      const std::string path =
-          home == homes->end() ? "" : snapshot_path(path_of(mountpoint, home->second), origin);
-      texts[origin.id] = !path.empty() ? path
-                                       : fmt::format("{}snapshot {}, ID {}",
-                                                     origin.record.removed ? "the removed " : "",
-                                                     in_quotes(origin.record.name), origin.id.v);
-    }
-    return texts;
-  }
-
-  static std::string table(const std::string& mountpoint,
-                           const std::vector<meta::VolumeInfo>& volumes,
-                           const std::map<SnapshotId, std::string>& origins) {
-    Table table({"USED", "SIZE LIMIT", "INODES", "INODE LIMIT", "METADATA", "CREATED", "PATH"});
-    for (const meta::VolumeInfo& volume : volumes) {
-      const meta::Volume& record = volume.record;
-      std::string where = path_of(mountpoint, volume);
-      if (volume.removing)
-        where =
-            record.name +
-            (record.replaced ? " (state before a rollback, being removed)" : " (being removed)") +
-            (volume.waiting_for.empty() ? "" : ", waiting for " + volume.waiting_for);
-      else if (where.empty())
-        where = fmt::format("{} (in the directory with inode {})", record.name, record.parent.v);
-      else if (record.origin.v != 0)
-        where += fmt::format(" ({} {})", record.lineage.v == 0 ? "clone of" : "rolled back to",
-                             origins.at(record.origin));
-      if (record.read_only) where += record.replica.copy_of != 0 ? " (copy)" : " (read-only)";
-      if (!record.holds.empty() && !volume.removing) where += " (held)";
-      if (record.overwrite)
-        where += fmt::format(" (overwrite {})", overwrite_name(*record.overwrite));
-      if (cluster_bytes(volume) != 0)
-        where += fmt::format(" (clusters {})", human_bytes(cluster_bytes(volume)));
-      table.row({size_text(volume.usage.blocks),
-                 record.limit.blocks == 0 ? "-" : size_text(record.limit.blocks),
-                 std::to_string(volume.usage.inodes),
-                 record.limit.inodes == 0 ? "-" : std::to_string(record.limit.inodes),
-                 metadata_text(volume), utc({.sec = record.created}), where});
-    }
-    return table.text();
-  }
-
   static std::string snapshot_count(std::size_t count) {
     return fmt::format("{} snapshot{}", count, count == 1 ? "" : "s");
   }
@@ -355,17 +258,28 @@ class VolumeCommand {
            (origin.v == 0 || released(origin));
   }
 
-  void report_removal(const std::string& where, const meta::VolumeInfo& volume,
-                      std::size_t snapshots) {
+  int report_removal(const std::string& where, const meta::VolumeInfo& volume,
+                     const std::vector<meta::SnapshotInfo>& snapshots) {
+    const bool dry_run = arguments_.dry_run;
     if (common_.json) {
       Json json;
       json.begin_object().field("id", volume.id.v).field("name", name());
-      out_ << json.field("removed_snapshots", std::uint64_t{snapshots}).end().text();
-      return;
+      json.field("removed_snapshots", std::uint64_t{snapshots.size()}).begin_array("snapshots");
+      for (const meta::SnapshotInfo& snapshot : snapshots) json.item(snapshot.record.name);
+      out_ << json.end().field("dry_run", dry_run).end().text();
+      return 0;
     }
-    out_ << fmt::format("removed volume {}{}{}\n", escape_controls(where.empty() ? name() : where),
-                        snapshots > 0 ? " and " + snapshot_count(snapshots) : "",
-                        arguments_.wait ? "" : "; its space returns in the background");
+    const char* const action = dry_run ? "would remove" : "removed";
+    std::string ending = arguments_.wait ? "" : "; its space returns in the background";
+    if (dry_run)
+      ending = fmt::format(" (inodes: {}, size: {})", volume.usage.inodes,
+                           size_text(volume.usage.blocks));
+    out_ << fmt::format(
+        "{} volume {}{}{}\n", action, escape_controls(where.empty() ? name() : where),
+        snapshots.empty() ? "" : " and " + snapshot_count(snapshots.size()), ending);
+    for (const meta::SnapshotInfo& snapshot : snapshots)
+      out_ << action << " snapshot " << escape_controls(snapshot.record.name) << '\n';
+    return 0;
   }
 
   const Arguments& arguments_;
@@ -374,15 +288,6 @@ class VolumeCommand {
   std::ostream& out_;
   std::ostream& err_;
 };
-
-Positional parent_operand() {
-  return {"MOUNTPOINT", "The mount point, or a directory below it that is outside any volume"};
-}
-
-std::vector<Positional> existing_volume_operands() {
-  return {{"PATH", "The volume; or, with NAME, the directory that contains it"},
-          {"NAME", "Name of the volume", /*optional=*/true}};
-}
 
 // Completes `verb`, whose options write to `arguments`.
 Verb with_method(Verb verb, std::shared_ptr<Arguments> arguments, int (VolumeCommand::*method)()) {
@@ -407,14 +312,6 @@ Verb create_verb() {
       arguments, &VolumeCommand::create);
 }
 
-Verb list_verb() {
-  return with_method(
-      {.name = "list",
-       .help = "List the filesystem's volumes with their usage and limits",
-       .positionals = {parent_operand(), {"NAME", "Show only this volume", /*optional=*/true}}},
-      std::make_shared<Arguments>(), &VolumeCommand::list);
-}
-
 Verb resize_verb() {
   const auto arguments = std::make_shared<Arguments>();
   return with_method({.name = "resize",
@@ -426,17 +323,18 @@ Verb resize_verb() {
 
 Verb set_verb() {
   const auto arguments = std::make_shared<Arguments>();
-  return with_method(
-      {.name = "set",
-       .help = "Make a volume read-only or writable, or change its overwrite mode or cluster size",
-       .options = {flag_option("--read-only", arguments->read_only,
-                               "Refuse all changes of its files"),
-                   flag_option("--read-write", arguments->read_write, "Accept changes again"),
-                   overwrite_option(arguments->limits, "unchanged"),
-                   cluster_option(arguments->limits,
-                                  "unchanged, or 256K with --overwrite in-place")},
-       .positionals = existing_volume_operands()},
-      arguments, &VolumeCommand::set);
+  std::vector<Option> options = limit_options(arguments->limits, "unchanged", "unchanged");
+  options.insert(
+      options.end(),
+      {flag_option("--read-only", arguments->read_only, "Refuse all changes of its files"),
+       flag_option("--read-write", arguments->read_write, "Accept changes again"),
+       overwrite_option(arguments->limits, "unchanged"),
+       cluster_option(arguments->limits, "unchanged, or 256K with --overwrite in-place")});
+  return with_method({.name = "set",
+                      .help = "Change the limits and modes of a volume",
+                      .options = std::move(options),
+                      .positionals = existing_volume_operands()},
+                     arguments, &VolumeCommand::set);
 }
 
 Verb remove_verb() {
@@ -446,6 +344,7 @@ Verb remove_verb() {
        .help = "Delete a volume with all its files",
        .options = {flag_option("--yes", arguments->yes, "Do not ask"),
                    flag_option("--force", arguments->force, "Also remove the volume's snapshots"),
+                   dry_run_option(arguments->dry_run),
                    flag_option("-w,--wait", arguments->wait, "Wait until the space has returned")},
        .positionals = existing_volume_operands()},
       arguments, &VolumeCommand::remove);
@@ -461,12 +360,15 @@ Verb clone_verb() {
       flag_option("--read-only", arguments->read_only, "Refuse all changes of its files"));
   options.push_back(text_option("--parent", "DIRECTORY", arguments->parent,
                                 "Create the clone here (default: beside the snapshot's volume)"));
-  return with_method({.name = "clone",
-                      .help = "Create a writable volume from a snapshot, without copying data",
-                      .options = std::move(options),
-                      .positionals = {{"SNAPSHOT_PATH", "VOLUME_PATH/.snapshots/SNAPSHOT"},
-                                      {"NAME", "Name or path of the new volume"}}},
-                     arguments, &VolumeCommand::clone);
+  return with_method(
+      {.name = "clone",
+       .help = "Create a writable volume from a snapshot, without copying data",
+       .options = std::move(options),
+       .positionals = {{"PATH", "The snapshot; or its volume, followed by its name"},
+                       {"NAME", "Name or path of the new volume"},
+                       {"NEW", "That, if NAME is the snapshot's", /*optional=*/true}},
+       .normalize = join_snapshot_operands(2)},
+      arguments, &VolumeCommand::clone);
 }
 
 }  // namespace
@@ -481,7 +383,8 @@ Verb volume_verb() {
   verb.sub_verbs.push_back(volume_rollback_verb());
   verb.sub_verbs.push_back(volume_rename_verb());
   verb.sub_verbs.push_back(volume_flatten_verb());
-  verb.sub_verbs.push_back(list_verb());
+  verb.sub_verbs.push_back(volume_list_verb());
+  verb.sub_verbs.push_back(volume_show_verb());
   verb.sub_verbs.push_back(volume_dump_verb());
   verb.sub_verbs.push_back(volume_restore_verb());
   for (const auto make : {volume_replicate_verb, volume_receive_verb, volume_replicas_verb,

@@ -62,6 +62,7 @@ std::string encode(const Ready& ready) {
   out.set_partial(ready.partial);
   out.set_offset(ready.offset);
   out.set_shown(ready.shown);
+  out.set_version(ready.version);
   return out.SerializeAsString();
 }
 
@@ -70,7 +71,8 @@ Result<Ready> decode_ready(std::string_view bytes) {
   if (!read_message(in, bytes) || in.link() == 0) return Reason::kCorrupt;
   return Ready{in.link(),   {in.ended().begin(), in.ended().end()},
                in.base(),   in.partial(),
-               in.offset(), in.shown()};
+               in.offset(), in.shown(),
+               in.version()};
 }
 
 std::string encode(const Begin& begin) {
@@ -109,13 +111,16 @@ std::string encode(const Done& done) {
   pb::ReplicationDone out;
   out.set_kept(done.kept);
   for (const std::string& warning : done.warnings) out.add_warnings(warning);
+  for (const std::string& name : done.removed) out.add_removed(name);
   return out.SerializeAsString();
 }
 
 Result<Done> decode_done(std::string_view bytes) {
   pb::ReplicationDone in;
   if (!read_message(in, bytes)) return Reason::kCorrupt;
-  return Done{in.kept(), {in.warnings().begin(), in.warnings().end()}};
+  return Done{in.kept(),
+              {in.warnings().begin(), in.warnings().end()},
+              {in.removed().begin(), in.removed().end()}};
 }
 
 }  // namespace etcfs::meta::replication

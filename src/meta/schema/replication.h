@@ -33,12 +33,17 @@ struct Offer {
   std::vector<std::uint64_t> links;      // those whose copy was at that address
 };
 
+// What a receiver can do. 0: release 0.3. 1: it takes the frame kSize, and keeps what --full
+// replaces.
+inline constexpr std::uint32_t kReceiverVersion = 1;
+
 struct Ready {
   std::uint64_t link = 0;
   std::vector<std::uint64_t> ended;  // the offered links of which this filesystem has nothing
   std::uint64_t base = 0;
   std::uint64_t partial = 0, offset = 0;  // so many bytes of this snapshot's stream have arrived
   std::uint64_t shown = 0;                // by the copy, even if everything is sent
+  std::uint32_t version = 0;
 };
 
 // Each transfer has the next three. Its base is that of Ready, or the previous transfer's snapshot.
@@ -55,8 +60,9 @@ struct Commit {
 };
 
 struct Done {
-  std::string kept;  // the snapshot with the destination's state before a reversal
+  std::string kept;  // the snapshot with the destination's state before a reversal or --full
   std::vector<std::string> warnings;
+  std::vector<std::string> removed;  // the destination's snapshots that the retention has removed
 };
 
 std::string encode(const Open& open);
