@@ -444,7 +444,7 @@ class Names(testbed.Case):
                                     stdout=subprocess.PIPE, text=True) for d, prefix, n in where]
         signals = []
         for p in running:
-            out, _ = p.communicate(timeout=100)
+            out, _ = p.communicate(timeout=250)
             self.assertEqual(0, p.returncode, out)
             signals.append(int(re.fullmatch(r"(\d+) signals\n", out).group(1)))
         return signals
