@@ -111,7 +111,8 @@ class EventLoop(testbed.Case):
                    start(here / "g", "m[:1]", "m = mmap.mmap(fd, 0, prot=mmap.PROT_READ)"),
                    start(here / "h", f"os.pread(fd, 1, {700 * PAGE})")]
         lister = start(here, "os.lseek(fd, 0, 0) or libc.getdents64(fd, entries, 4096) // 24 - 2",  # without fstat
-                       "import ctypes; os.listdir(fd); libc, entries = ctypes.CDLL(None), ctypes.create_string_buffer(4096)")
+                       "import ctypes; os.listdir(fd); libc = ctypes.CDLL(None); "
+                       "entries = ctypes.create_string_buffer(4096)")
         self.assertEqual(["b'1'"] * 3 + ["3"], [program.ask().answer() for program in [*readers, lister]])
         blocker = start(here / "h", f"len(os.pread(fd, {600 * PAGE}, {100 * PAGE}))",
                         f"os.posix_fadvise(fd, {100 * PAGE}, {600 * PAGE}, os.POSIX_FADV_DONTNEED)")
