@@ -4,6 +4,7 @@
 
 #include "daemon/node.h"
 #include "sim/host/sim_host.h"
+#include "sim/scenarios/forwarding.h"
 #include "sim/scenarios/private_tree.h"
 
 namespace etcfs::sim {
@@ -201,8 +202,14 @@ class SickNode {
     File file;
     if (!succeeds(node, node.try_open(path, O_WRONLY | O_CREAT | O_APPEND, file), "open")) return;
     const std::string record = fmt::format("<{:0{}}>", ++serial_, kJournalRecordBytes - 2);
-    const bool written = succeeds(node, node.write(file, 0, record, {.append = true}), "write") &&
-                         (!sync || succeeds(node, node.fsync(file), "fsync"));
+    // With a request number, the rejoined node does not execute the write a second time.
+    const int error = request(node, "write", [&](const fs::Caller& caller) -> Result<void> {
+      ETCFS_CHECK(node.fs().write(caller, file.ino, file.handle, 0,
+                                  std::as_bytes(std::span(record)), {.append = true}));
+      return {};
+    });
+    const bool written =
+        succeeds(node, error, "write") && (!sync || succeeds(node, node.fsync(file), "fsync"));
     if (written && (sync || &node != sick_)) stored_[path].push_back(record);
     succeeds(node, node.try_close(file), "close");
   }
@@ -243,6 +250,7 @@ ScenarioReport run_sick_node(std::uint64_t seed, bool verbose) {
   const ClusterOptions options{.seed = seed,
                                .in_place = seed % 3 == 0,
                                .rejoin = true,
+                               .journal = true,
                                .operation_limit = 120s,
                                .verbose = verbose,
                                .configure = configure};
