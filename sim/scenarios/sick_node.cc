@@ -1,5 +1,7 @@
 #include "sim/scenarios/sick_node.h"
 
+#include <fmt/format.h>
+
 #include <deque>
 
 #include "daemon/node.h"
