@@ -320,6 +320,19 @@ TEST(SickPeer, AStalledBorrowerKeepsOnlyItsDirtyFile) {
     with_service([path](Served& s) { stall_one_file(*s.sender, *s.server, path); });
 }
 
+// `other` removes "kept" while `stalled` waits for the sick node's device, which then recovers.
+void expect_prompt_unlink(Mount& sick, Mount& other, const std::function<void()>& stalled) {
+  rt::sleep_for(3s);
+  rt::Group processes(rt::Runtime::current(), "stalled");
+  processes.spawn(stalled);
+  rt::sleep_for(1s);
+  const Time began = rt::now();
+  EXPECT_EQ(other.unlink("kept"), 0);
+  EXPECT_LT((rt::now() - began) / 1ms, 1000);
+  sick.device().set_path(DevicePath::kWorking);
+  processes.wait();
+}
+
 TEST(SickPeer, AStalledDeletionDoesNotKeepTheDirectory) {
   scenario({}, [](Cluster& cluster) {
     Mount &sick = cluster.mount("a"), &other = cluster.mount("b");
@@ -327,15 +340,7 @@ TEST(SickPeer, AStalledDeletionDoesNotKeepTheDirectory) {
     EXPECT_EQ(sick.syncfs(), 0);
     sick.device().set_path(DevicePath::kQueueing);
     sick.put("temporary", "data");
-    rt::sleep_for(3s);
-    rt::Group processes(rt::Runtime::current(), "rm");
-    processes.spawn([&] { EXPECT_EQ(sick.unlink("temporary"), 0); });
-    rt::sleep_for(1s);
-    const Time began = rt::now();
-    EXPECT_EQ(other.unlink("kept"), 0);
-    EXPECT_LT((rt::now() - began) / 1ms, 1000);
-    sick.device().set_path(DevicePath::kWorking);
-    processes.wait();
+    expect_prompt_unlink(sick, other, [&] { EXPECT_EQ(sick.unlink("temporary"), 0); });
   });
 }
 
@@ -356,15 +361,7 @@ TEST(SickPeer, AMappedPageThatWaitsForAFullBufferDoesNotKeepTheDirectory) {
     EXPECT_TRUE(sick.kernel().store(file.ino, 0, std::string(kBlockBytes, 'n')));
     sick.device().set_path(DevicePath::kQueueing);
     sick.put("d/large", std::string(kMiB, 'x'));
-    rt::sleep_for(3s);
-    rt::Group processes(rt::Runtime::current(), "reader");
-    processes.spawn([&] { EXPECT_EQ(other.read(awaited, 0, 2), "nn"); });
-    rt::sleep_for(1s);
-    const Time began = rt::now();
-    EXPECT_EQ(other.unlink("kept"), 0);
-    EXPECT_LT((rt::now() - began) / 1ms, 1000);
-    sick.device().set_path(DevicePath::kWorking);
-    processes.wait();
+    expect_prompt_unlink(sick, other, [&] { EXPECT_EQ(other.read(awaited, 0, 2), "nn"); });
   });
 }
 
