@@ -311,6 +311,41 @@ TEST(Successor, TellsThoseWhoseLocksAreGone) {
   });
 }
 
+TEST(Successor, TreatsALockAsLostUntilItsHolderWasCheckedAfterALoss) {
+  for (const bool checked : {false, true}) {
+    advisory::run([checked](Bed& bed) {
+      Mount mount(bed);
+      Machine& a = mount.next();
+      Machine& b = bed.boot("b");
+      const std::vector<std::byte> data(10);
+      fs::Handle locked = 0;
+      bed.in(a, [&] {
+        const auto other = a.fs().create({}, kRootIno, "locked", 0644, O_RDWR);
+        locked = other->open.handle;
+        EXPECT_TRUE(a.fs().setlk({}, other->entry.attr.ino, locked, flocked(3, Type::kWrite), false));
+        EXPECT_TRUE(a.fs().syncfs());
+        EXPECT_TRUE(a.fs().write({}, a.file, a.handle, 0, data, {}));
+      });
+      mount.memory().commit();
+      a.kv().set_partitioned(true);
+      bed.in(b, [&] {
+        EXPECT_TRUE(b.fs().write({}, b.file, b.handle, 0, data, {}));
+        EXPECT_TRUE(b.fs().fsync(b.file, b.handle, false));
+      });
+      Machine& rejoined = mount.next();
+      EXPECT_EQ(rejoined.node().losses().files.size(), 1u);
+      EXPECT_TRUE(rejoined.fs().lost_locks().empty());
+      if (checked)
+        bed.in(rejoined, [&] {
+          EXPECT_TRUE(rejoined.fs().stop_holders([](const auto&) { return fs::StoppedHolders{}; }));
+        });
+      mount.memory().commit();
+      const std::vector<fs::LockedHandle> lost = mount.next().fs().lost_locks();
+      EXPECT_EQ(std::ranges::count(lost, locked, &fs::LockedHandle::handle), checked ? 0 : 1);
+    });
+  }
+}
+
 TEST(Successor, AnotherNodeWaitsASecondForItsFiles) {
   advisory::run([](Bed& bed) {
     Machine& b = bed.boot("b");

@@ -319,6 +319,11 @@ void OpenFileTable::refuse_mappings(OpenFile& file) {
     inodes_.at(file.ino).refusing_mappings++;
 }
 
+void OpenFileTable::set_lock_unchecked(Handle handle, bool unchecked) {
+  OpenFile& file = handles_.at(handle);
+  if (std::exchange(file.unchecked_lock, unchecked) != unchecked) journal(handle, file);
+}
+
 void OpenFileTable::note_failure_handled(Handle handle) {
   OpenFile& file = handles_.at(handle);
   file.new_failure = false;
@@ -346,7 +351,9 @@ OpenDescriptor OpenFileTable::descriptor_of(Handle handle, const OpenFile& file)
 }
 
 void OpenFileTable::journal(Handle handle, OpenFile& file) {
-  file.kept.put(d_.memory, MemoryFile::Table::kOpens, record_of(descriptor_of(handle, file)));
+  OpenDescriptor open = descriptor_of(handle, file);
+  if (file.unchecked_lock) open.unlocked = open.stops_holders = open.holders_pending = true;
+  file.kept.put(d_.memory, MemoryFile::Table::kOpens, record_of(open));
 }
 
 void OpenInfo::count(int open_flags, int change) {

@@ -40,7 +40,8 @@ struct OpenFile {
   bool failed = false;    // it has lost data or a lock, and changes nothing any more
   bool stops_holders = false, holders_pending = false, new_failure = false;  // see OpenDescriptor
   bool refuses_mappings = false;
-  LockOwners lock_owners;  // they have locked through it and have not closed it since
+  bool unchecked_lock = false;  // see OpenFileTable::set_lock_unchecked()
+  LockOwners lock_owners;       // they have locked through it and have not closed it since
   std::vector<LockedHandle::Owner> lost_owners;  // with stops_holders; empty: unknown
   std::int32_t opener = 0;                       // a thread; 0: unknown
   Time opened{};
@@ -193,6 +194,9 @@ class OpenFileTable {
   void note_lock_loss(const LockedHandle& lock, bool stop_holders);
   std::vector<LockedHandle> lost_locks() const;  // whose holders are or will be stopped
   void note_stopped(const StoppedHolders& holders);
+  // Until HolderStopper has checked a lock that came back, the journal records the lock as lost,
+  // because the next serving process cannot tell whose changes were discarded.
+  void set_lock_unchecked(Handle handle, bool unchecked);
   void note_failure_handled(Handle handle);
   void note_failed_for(ProcessId process, Handle handle) {
     failed_handles_[process].push_back(handle);

@@ -12,6 +12,12 @@ void HolderStopper::note_discarded(const Authors& authors) {
     if (is_identified(author.process)) lost_changes_.insert(author.process);
 }
 
+void HolderStopper::mark_locks_unchecked() {
+  if (!d_.stop_lock_holders) return;
+  for (const LockedHandle& lock : d_.opens.handles_of(d_.advisory.local().held()))
+    d_.opens.set_lock_unchecked(lock.handle, true);
+}
+
 // Stopping a holder can make descriptors fail that the holder of another lock shares.
 bool HolderStopper::run(const StopHolders& stop) {
   bool all_found = true;
@@ -36,6 +42,7 @@ bool HolderStopper::run(const StopHolders& stop) {
       d_.opens.note_lock_loss(lock, d_.stop_lock_holders);
     }
   }
+  for (const auto& [handle, file] : d_.opens.handles()) d_.opens.set_lock_unchecked(handle, false);
   record_failures();
   return all_found;
 }

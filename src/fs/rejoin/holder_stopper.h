@@ -24,6 +24,7 @@ class HolderStopper {
   explicit HolderStopper(const Deps& deps) : d_(deps) {}
 
   void note_discarded(const Authors& authors);
+  void mark_locks_unchecked();  // at the end of a rejoin that has lost changes
   // Blocks. False if the holder of some lost lock was not found.
   bool run(const StopHolders& stop);
 

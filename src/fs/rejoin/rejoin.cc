@@ -160,6 +160,7 @@ Result<RejoinLosses> Rejoin::run() {
   for (const Effect& effect : ended_.legacy.effects)
     if (const Ino file = effect.written_elsewhere(); file != Ino{}) note_lost(file, true);
   mark_lost_files();
+  if (!lost_.empty()) d_.stopper.mark_locks_unchecked();
   // A request that was executed but not answered gets its result only if that still stands.
   for (const Effect& effect : ended_.legacy.effects) {
     if (lost_.contains(effect.ino) || effect.is_forwarded())
