@@ -115,6 +115,7 @@ struct Membership::Impl {
   bool fenced = false, leaving = false, stopping = false;
   std::map<NodeName, Peer> peers;  // whose beat stands, without us
   std::map<NodeName, Epoch> epochs, barred;
+  std::map<NodeName, Time> fence_requests;  // when `etcfsctl fence` last asked for each peer
   std::map<NodeName, Past> pasts;
   bool loaded = false;
   meta::RecoveringWatch epoch_watch = watch("epoch", &Impl::epoch_changed);

@@ -91,6 +91,10 @@ void Membership::Impl::apply_epoch(const meta::KeyValue& seen) {
 
 // `etcfsctl fence` puts the unchanged epoch. If nobody then fences this node, it resumes.
 void Membership::Impl::note_fence_request(const meta::KeyValue& put) {
+  if (const auto peer = peers.find(keys.parse_node("epoch", put.key).value_or(""));
+      peer != peers.end() && put.mod_revision > peer->second.beat &&
+      put.value == meta::encode_epoch(peer->second.epoch))
+    fence_requests[peer->first] = rt::now();
   if (put.key != keys.epoch(node) || put.value != meta::encode_epoch(epoch)) return;
   health.note_fence_request();
   ETCFS_LOG_WARN("an operator is fencing this node: it sends no heartbeats", field("node", node));
@@ -177,9 +181,13 @@ void Membership::Impl::fence(const NodeName& name) {
   meta::TxnOutcome outcome = kv.txn(txn, rt::now() + options.ttl / 2);
   if (!outcome.done()) return;  // if it was applied, the next try learns so
   if (outcome.reply.succeeded) {
+    const auto request = fence_requests.extract(name);
+    const bool requested =
+        barred[name] == peer.epoch || (request && request.mapped() > peer.seen - options.ttl);
+    const std::string cause = requested ? "etcfsctl fence" : peer.trouble;
     ETCFS_LOG_WARN("fenced a silent node: it sent no heartbeat for one TTL; check its host and log",
                    field("node", name), field("epoch", peer.epoch.v), field("by", node),
-                   field("cause", peer.trouble.empty() ? "unknown" : peer.trouble));
+                   field("cause", cause.empty() ? "unknown" : cause));
     return learn_epoch(name, Epoch{peer.epoch.v + 1});
   }
   for (std::size_t i = 0; i < 2; ++i)

@@ -271,7 +271,7 @@ struct Components : private FileHost {
   MountStatus status{
       {coherence, d.space, d.etcd, io, inode_counter, lease, cache, opens.discarded()}};
   SharingMonitor sharing{{coherence, d.keys, d.guard, d.membership, lifecycle, reader, guarded,
-                          opens, shared_memory, status}};
+                          opens, shared_memory, damage}};
 
  private:
   Time lease_end() const override { return d.membership.deadline(); }

@@ -249,8 +249,9 @@ Result<void> ClusterMember::rejoin() {
       d_.handover.seal(*node_);
       return {};
     }
+    const Err why = agreed ? explain_failed_start(started.error()) : agreed.failure();
     ETCFS_LOG_WARN("cannot join again yet", log::field("reason", reason_name(started.error())),
-                   log::field("why", reason_text(started.error())));
+                   log::field("why", why.message()));
     if (!agreed && agreed.error() == kMountIsLost) return agreed.failure();
     ETCFS_CHECK(check_retryable(started.error(), d_.config.fs_name));
     rt::sleep_for(pause);

@@ -7,9 +7,9 @@
 #include <map>
 #include <set>
 
+#include "fs/damage/damage.h"
 #include "fs/data/shared_memory.h"
 #include "fs/kernel/coherence.h"
-#include "fs/mount/mount_status.h"
 #include "fs/store/guarded_writer.h"
 #include "meta/schema/sharing.h"
 
@@ -27,7 +27,7 @@ class SharingMonitor {
     const GuardedWriter& writer;
     const OpenFileTable& opens;
     const SharedMemory& shared_memory;
-    const MountStatus& status;
+    Damage& damage;
   };
   explicit SharingMonitor(const Deps& deps) : d_(deps) {}
 
