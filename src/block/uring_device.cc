@@ -452,14 +452,12 @@ Result<void> UringDevice::flush() {
 Result<void> UringDevice::discard(std::uint64_t offset, std::uint64_t length) {
   ETCFS_ASSERT(aligned(offset) && aligned(length));
   if (!impl_->inside(offset, length)) return Reason::kInvalid;
-  for (const std::uint64_t end = offset + length; offset < end; offset += kDiscardBytes) {
-    Impl::Transfer t;
-    t.opcode = IORING_OP_FALLOCATE;
-    t.offset = offset;
-    t.length = std::min(kDiscardBytes, end - offset);
-    ETCFS_CHECK(impl_->run({&t, 1}));
-  }
-  return {};
+  if (length == 0) return {};
+  Impl::Transfer t;
+  t.opcode = IORING_OP_FALLOCATE;
+  t.offset = offset;
+  t.length = length;
+  return impl_->run({&t, 1});
 }
 
 std::uint64_t UringDevice::size_bytes() const { return impl_->file.size_bytes; }

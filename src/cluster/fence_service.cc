@@ -51,7 +51,7 @@ struct FenceService::Impl {
 
   void run();   // fiber
   bool look();  // blocks; true: look again soon
-  void update_earlier(const meta::TxnReply& read);
+  void update_earlier(EarlierEpochs::Records records, const meta::RangeReply& hosts);
   void consider(const NodeName& node, const Intent& intent);
   void put_intent(const NodeName& node, const Dead& dead);  // blocks
   void work(const NodeName& node, Intent intent);           // fiber
@@ -101,29 +101,29 @@ bool FenceService::Impl::look() {
     read.success.emplace_back(meta::RangeOp{prefix, meta::prefix_end(prefix)});
   const meta::TxnOutcome outcome = kv.txn(read, rt::now() + kTxnDeadline);
   if (!outcome.done() || outcome.reply.ops.size() != 4) return true;
-  update_earlier(outcome.reply);
   const auto found = [&](std::size_t i, const char* kind, auto&& fn) {
     if (const auto* reply = std::get_if<meta::RangeReply>(&outcome.reply.ops[i].v))
       for (const meta::KeyValue& item : reply->kvs)
-        if (const auto node = keys.parse_node(kind, item.key); node && *node != guard.node())
-          fn(*node, item);
+        if (const auto node = keys.parse_node(kind, item.key)) fn(*node, item);
   };
-  std::map<NodeName, Epoch> current;
+  EarlierEpochs::Records records;
   found(0, "epoch", [&](const NodeName& node, const meta::KeyValue& item) {
-    if (const auto epoch = meta::decode_epoch(item.value)) current[node] = *epoch;
+    records.current[node] = meta::decode_epoch(item.value).value_or({});
   });
   std::map<NodeName, Intent> intents;
   found(2, "fence", [&](const NodeName& node, const meta::KeyValue& item) {
-    if (auto fence = meta::decode_fence(item.value))
+    if (auto fence = meta::decode_fence(item.value); fence && node != guard.node())
       intents[node] = {std::move(*fence), item.mod_revision};
   });
   std::erase_if(seen, [&](const auto& s) { return !intents.contains(s.first); });
   found(1, "beat", [&](const NodeName& node, const meta::KeyValue& item) {
     const auto beat = meta::decode_beat(item.value);
-    if (!beat || beat->epoch >= current[node] || working.contains(node)) return;
+    records.heartbeats[node] = beat ? beat->epoch : Epoch{};
+    const Epoch current = records.current.contains(node) ? records.current.at(node) : Epoch{};
+    if (!beat || node == guard.node() || beat->epoch >= current || working.contains(node)) return;
     if (beat->ended ? cleaned[node] == item.mod_revision : !agent || intents.contains(node)) return;
     working.insert(node);
-    group->spawn([this, node, dead = Dead{*beat, item.mod_revision, current[node]}] {
+    group->spawn([this, node, dead = Dead{*beat, item.mod_revision, current}] {
       if (!dead.beat.ended) {
         put_intent(node, dead);
       } else {
@@ -135,26 +135,17 @@ bool FenceService::Impl::look() {
       working.erase(node);
     });
   });
+  if (const auto* hosts = std::get_if<meta::RangeReply>(&outcome.reply.ops[3].v))
+    update_earlier(std::move(records), *hosts);
   const bool reboots = !earlier.returning().empty();  // another node may finish them first
   if (!agent) return reboots;
   for (const auto& [node, intent] : intents) consider(node, intent);
   return reboots || !intents.empty() || !working.empty();
 }
 
-void FenceService::Impl::update_earlier(const meta::TxnReply& read) {
-  const auto* epochs = std::get_if<meta::RangeReply>(&read.ops[0].v);
-  const auto* beats = std::get_if<meta::RangeReply>(&read.ops[1].v);
-  const auto* hosts = std::get_if<meta::RangeReply>(&read.ops[3].v);
-  if (!epochs || !beats || !hosts) return;
-  EarlierEpochs::Records records;
-  for (const meta::KeyValue& item : epochs->kvs)
-    if (const auto node = keys.parse_node("epoch", item.key))
-      records.current[*node] = meta::decode_epoch(item.value).value_or({});
-  for (const meta::KeyValue& item : beats->kvs)
-    if (const auto node = keys.parse_node("beat", item.key))
-      records.heartbeats[*node] = meta::decode_beat(item.value).value_or({}).epoch;
+void FenceService::Impl::update_earlier(EarlierEpochs::Records records, const meta::RangeReply& hosts) {
   const HostRecords host_records(kv, keys);
-  for (const meta::KeyValue& item : hosts->kvs)
+  for (const meta::KeyValue& item : hosts.kvs)
     if (auto reboot = host_records.parse_reboot(item)) records.reboots.push_back(*reboot);
   earlier.update(std::move(records));
   if (!earlier.has_work() || std::exchange(earlier_working, true)) return;

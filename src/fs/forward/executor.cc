@@ -109,13 +109,11 @@ Result<void> Executor::flush(const InodeRef& pinned) {
     return d.io.withdrawals() != before && !d.io.is_dirty(*pinned);  // also by another request
   };
   const auto flushed = std::make_shared<Result<void>>();
-  TaskSet writeback(d_.lifecycle);
-  writeback.start([&d = d_, pinned, flushed, withdraw] {
+  const auto writeback = [&d = d_, pinned, flushed, withdraw] {
     *flushed = d.io.flush(pinned);
     if (!*flushed && !withdraw()) d.opens.note_failed_writeback(pinned->ino);
-  });
-  while (!writeback.wait_for(kDevicePatience))
-    if (withdraw()) return Reason::kTimeout;
+  };
+  if (!await_task(d_.lifecycle, writeback, kDevicePatience, withdraw)) return Reason::kTimeout;
   return *flushed;
 }
 

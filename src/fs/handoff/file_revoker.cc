@@ -63,18 +63,17 @@ void FileRevoker::write_back(const FamilyState& fam, const LockRelease& release,
                              LeavingFiles files) {
   const std::vector<InodeRef> dirty = dirty_files(files);
   if (dirty.empty()) return;
-  TaskSet writeback(d_.lifecycle);
-  writeback.start([this, dirty] {
+  const auto writeback = [this, dirty] {
     // One device flush covers all files. The calls for single files then collect their errors.
     (void)d_.io.flush_many(dirty);
     for (const InodeRef& inode : dirty)
       if (!d_.io.flush(inode)) d_.opens.note_failed_writeback(inode->ino);
-  });
-  while (!writeback.wait_for(kDevicePatience)) {
+  };
+  await_task(d_.lifecycle, writeback, kDevicePatience, [&] {
     note_stall(fam);
     remove_withheld(release, files);
-    if (dirty_files(files).empty()) return;
-  }
+    return dirty_files(files).empty();
+  });
 }
 
 // Data that the last writeback could not store is reported as lost. Writing it without the lock

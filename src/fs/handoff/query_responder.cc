@@ -36,13 +36,12 @@ bool QueryResponder::store(const InodeRef& file) {
   const Pin pin(d_.cache, file);
   const std::uint64_t withdrawals = d_.io.withdrawals();
   const auto stored = std::make_shared<bool>();
-  TaskSet writeback(d_.lifecycle);
-  writeback.start([this, file, stored] {
+  const auto writeback = [this, file, stored] {
     *stored = d_.io.flush(file).has_value();
     if (!*stored) d_.opens.note_failed_writeback(file->ino);
-  });
-  while (!writeback.wait_for(kDevicePatience))
-    if (!d_.lease.healthy()) return false;
+  };
+  const auto unhealthy = [this] { return !d_.lease.healthy(); };
+  if (!await_task(d_.lifecycle, writeback, kDevicePatience, unhealthy)) return false;
   return *stored && d_.io.withdrawals() == withdrawals;
 }
 

@@ -42,4 +42,15 @@ class TaskSet {
   const std::shared_ptr<State> state_ = std::make_shared<State>();
 };
 
+// Runs `body` in a task, and asks `gives_up` after each `interval` whether to stop waiting for it.
+// Returns whether the task has ended.
+template <class Body, class GivesUp>
+bool await_task(Lifecycle& lifecycle, Body body, Nanos interval, const GivesUp& gives_up) {
+  TaskSet task(lifecycle);
+  task.start(std::move(body));
+  while (!task.wait_for(interval))
+    if (gives_up()) return false;
+  return true;
+}
+
 }  // namespace etcfs::fs
