@@ -91,6 +91,24 @@ TEST(Health, StalledNodeGivesWayWithoutNewsOfItsPeers) {
   });
 }
 
+// As with TCP: nothing passes behind a lost packet, and then a new connection carries small
+// messages.
+TEST(Health, AfterASilenceOnlyAProbeResumesTheHeartbeats) {
+  for (const bool healed : {false, true})
+    with_two_nodes([healed](Cluster&, Mount& a, Mount&) {
+      rt::sleep_for(1s);
+      a.kv().set_options({.lose_reply = 10'000});
+      const Time start = rt::now();
+      rt::sleep_for(4500ms);
+      a.kv().set_options({.largest_request = healed ? SIZE_MAX : 1400});
+      while (!was_ever_fenced(a) && rt::now() < start + 20s) rt::sleep_for(1ms);
+      EXPECT_EQ(was_ever_fenced(a), !healed);
+      EXPECT_LE(rt::now() - start, healed ? 21s : 7s);
+      a.kv().set_options({});
+      if (!healed) a.await_rejoin(1);
+    });
+}
+
 TEST(Health, CommonTroubleWithEtcdFencesNobody) {
   for (const SimKvOptions& link :
        {SimKvOptions{.reply_delay = 2500ms}, {.largest_request = 1400}, {.watches_stall = true}})

@@ -39,6 +39,9 @@ void NodeHealth::start() {
 void NodeHealth::note_reply(Time sent, rt::Group& fibers) {
   if (rt::now() - sent > longest_round_trip(options_.ttl)) return;
   if (etcd_is_slow()) unwatched_.clear();  // the watch needs time to reconnect
+  // A new TCP connection carries small messages until it loses a large one. A heartbeat on it would
+  // make the peers wait another TTL.
+  if (etcd_is_away() && etcd_.sensor) etcd_.untested = etcd_.probe_requested = true;
   answered_ = std::max(answered_, sent);
   probe_if_due(etcd_, etcd_.symptom() ? kMaxEtcdProbes : 1, fibers);
   probe_if_due(device_, 1, fibers);
@@ -51,6 +54,7 @@ void NodeHealth::probe_if_due(Dependency& dependency, unsigned most, rt::Group& 
   ++dependency.probes;
   fibers.spawn([&dependency] {
     dependency.sensor->probe();
+    if (!dependency.symptom()) dependency.untested = false;
     --dependency.probes;
   });
 }
@@ -138,9 +142,9 @@ bool NodeHealth::shares(std::string_view peer_trouble) const {
 }
 
 // A bad link also delays the peers' heartbeats, so the last one counts for as long as a fence
-// takes.
+// takes, with some margin.
 bool NodeHealth::works_for_a_peer(const Dependency& dependency) const {
-  const Time oldest = rt::now() - 3 * options_.ttl;
+  const Time oldest = rt::now() - (&dependency == &etcd_ ? 5 : 3) * options_.ttl;
   return std::ranges::any_of(dependency.works_for,
                              [&](auto& peer) { return peer.second >= oldest; });
 }
@@ -162,7 +166,8 @@ bool NodeHealth::has_lost_device() const {
 // Without timely replies, a node cannot know how its peers are. It need not, because only a node
 // that gets such replies fences another.
 bool NodeHealth::gives_way() const {
-  return rt::now() < silent_until_ || answered_ < rt::now() - options_.ttl ||
+  return rt::now() < silent_until_ || etcd_is_away() ||
+         (etcd_.untested && works_for_a_peer(etcd_)) ||
          suffers_alone(etcd_, etcd_symptom(), options_.ttl) ||
          suffers_alone(device_, device_.symptom(), options_.longest_request);
 }

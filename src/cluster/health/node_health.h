@@ -56,10 +56,12 @@ class NodeHealth {
     std::map<NodeName, Time> works_for;  // peers, and when their last heartbeat arrived
     Time works_since{};                  // for at least one of them
     bool probe_requested = false;
-    unsigned probes = 0;  // in flight
+    bool untested = false;  // no probe has succeeded since it last did not answer for a TTL
+    unsigned probes = 0;    // in flight
   };
 
   bool etcd_is_slow() const;
+  bool etcd_is_away() const { return answered_ < rt::now() - options_.ttl; }
   Symptom watch_symptom() const;
   Symptom etcd_symptom() const;
   bool works_for_a_peer(const Dependency& dependency) const;
