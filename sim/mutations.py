@@ -36,9 +36,11 @@ MUTATIONS = [
     ("budget: a full node waits for the first one", "src/cluster/etcd_care.cc",
      " && !size.full()) last_with_room", ") last_with_room"),
     ("health: a slow node keeps sending heartbeats", "src/cluster/health/node_health.cc",
-     "answered_ < rt::now() - options_.ttl ||", ""),
+     "silent_until_ || etcd_is_away() ||", "silent_until_ ||"),
+    ("health: a new connection resumes heartbeats", "src/cluster/health/node_health.cc",
+     "etcd_.untested = etcd_.probe_requested = true;", "etcd_.probe_requested = true;"),
     ("health: an idle node does not probe", "src/cluster/health/node_health.cc",
-     "probe_requested = true;", "probe_requested = false;"),
+     "dependency->probe_requested = true;", "dependency->probe_requested = false;"),
     ("health: the last node to recover is fenced", "src/cluster/health/node_health.cc",
      "std::max(symptom.since, dependency.works_since)", "symptom.since"),
     ("health: a write is repeated without a lease", "src/cluster/health/retrying_device.cc",
@@ -253,6 +255,7 @@ MUTATIONS = [
 # The test that must catch a mutation: program and GoogleTest filter. Random seeds catch the others early.
 DIRECTED = {
     "health: a slow node keeps sending heartbeats": "scenario_test Health.NodeWithABadLink*",
+    "health: a new connection resumes heartbeats": "scenario_test Health.AfterASilence*",
     "health: an idle node does not probe": "scenario_test Health.CommonOutageOfTheDevice*",
     "health: the last node to recover is fenced": "scenario_test Health.CommonOutageOfTheDevice*",
     "health: a write is repeated without a lease": "scenario_test Health.OverwriteIsNotRepeated*",
@@ -536,7 +539,9 @@ VOLUME_MUTATIONS = [
     ("adoption: a scan misses moved extents", "src/fs/volumes/origins/borrowed_scan.cc",
      "since{at.v + 1}", "since{at.v + 1000}", "AScanFindsExtents"),
     ("adoption: a rejoin is overtaken", "src/fs/snapshots/snapshot_follower.cc",
-     "    if (awaits_rejoin_) return {};\n", "", "ASlowRejoinLoses"),
+     "    if (postponed_) return {};\n    // A read", "    // A read", "ASlowRejoinLoses"),
+    ("manifest: a release overtakes a repair", "src/fs/snapshots/snapshot_follower.cc",
+     "postponed_ = d_.repairer.delays_release();", "postponed_ = false;", "ARemovalWaitsForARepair"),
     ("adoption: older snapshots lose pins", "src/fs/snapshots/pin_store.cc",
      "    if (place.heir) members.push_back(place.heir->id);\n", "", "OtherSnapshotsAndBackups"),
     ("adoption: the scrubber misses an adopted sum block", "src/cluster/scrub/scan.cc",
@@ -579,7 +584,7 @@ PIN_STORE = "src/fs/snapshots/pin_store.cc"
 HOLD_KEEPER, SCHEDULER = "src/fs/volumes/hold_keeper.cc", "src/fs/volumes/snapshot_scheduler.cc"
 RETENTION_MUTATIONS = [
     ("hold: a held snapshot is removed", REMOVER,
-     "check_not_held(snapshot.record.holds,", "check_not_held({},", "AHoldBetweenTheCheck"),
+     "check_not_held(snapshot.record)", "check_not_held(meta::Snapshot{})", "AHoldBetweenTheCheck"),
     ("hold: a snapshot is held while its volume is locked", HOLD_KEEPER,
      "    txn.compares.push_back(unchanged(lock, {}));\n", "", "AHoldThatWasDelayed"),
     ("hold: a snapshot is held after its volume's removal", HOLD_KEEPER,

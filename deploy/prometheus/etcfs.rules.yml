@@ -153,6 +153,14 @@ groups:
         for: 15m
         annotations:
           summary: '{{ or $labels.volume "A volume" }} on {{ $labels.fs }} has missed a scheduled snapshot'
+      - alert: EtcfsPromotionWouldFail
+        expr: >
+          max by (fs) (etcfs_promotion_etcd_bytes) + max by (fs) (etcfs_etcd_used_bytes)
+          > 0.8 * max by (fs) (etcfs_etcd_quota_bytes)
+        for: 30m
+        annotations:
+          summary: 'The etcd of {{ $labels.fs }} has no room to promote all copies'
+
       - alert: EtcfsReplicaStale
         expr: >
           time() - max by (fs, volume, volume_id) (etcfs_volume_replica_timestamp_seconds) > 2 * 3600

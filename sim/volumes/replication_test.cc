@@ -110,9 +110,7 @@ class ReplicaLink {
     if (id == SnapshotId{}) return std::unique_ptr<volume::Manifest>();
     const volume::Catalog catalog(s_.a.kv(), s_.cluster().keys(), [] { return Result<void>(); });
     ETCFS_TRY(const auto snapshot, catalog.snapshot(id));
-    ETCFS_TRY(auto blocks, catalog.manifest_blocks(id));
-    return volume::Manifest::open(volume::manifest_source(s_.a.device(), std::move(blocks)),
-                                  snapshot.record.manifest_bytes);
+    return volume::open_for_scan(catalog, s_.a.device(), id, snapshot.record);
   }
 
   Result<std::string> stream_of(SnapshotId id, std::uint64_t& changes_bytes) {
@@ -148,7 +146,7 @@ void play_replica(const std::function<void(Scene&, ReplicaLink&)>& script) {
   });
 }
 
-TEST(Replication, APromotedCopyAdoptsFilesThatShareASumBlock) {
+TEST(Replication, APromotedCopyAdoptsFilesThatShareNoSumBlock) {
   play({.device_bytes = 16 * kMiB}, [](Scene& s) {
     s.write(s.a, s.volume, 2, 100);  // these need a sum block each, and the others none
     s.write(s.a, s.volume, 3, 100);
@@ -159,6 +157,13 @@ TEST(Replication, APromotedCopyAdoptsFilesThatShareASumBlock) {
     s.settle();
     const bool has_sums = !s.cluster().options().in_place;
     EXPECT_EQ(s.monitor().borrowed_blocks().count(block::BlockSet::kAll), has_sums ? 214U : 213U);
+    std::map<std::uint64_t, std::set<std::string>> users;  // by sum block
+    for (const meta::KeyValue& stored : s.monitor().list(s.all("i")))
+      for (const meta::Inode inode = *meta::decode_inode(stored.value);
+           const auto& e : inode.extents)
+        if (e.sums.in_block()) users[e.sum_range().block].insert(stored.key);
+    EXPECT_EQ(users.size(), has_sums ? 3U : 0U);
+    for (const auto& [block, files] : users) EXPECT_EQ(files.size(), 1U);
     link.drop(s.b, s.keys.parse(s.monitor().list(s.all("clone")).at(0).key)->snapshot);
     s.await("the adoption", [&] { return !s.has(s.all("clone")); });
     for (const meta::KeyValue& stored : s.monitor().list(s.all("i")))
@@ -167,6 +172,27 @@ TEST(Replication, APromotedCopyAdoptsFilesThatShareASumBlock) {
         EXPECT_EQ(e.sums.empty(), !has_sums);
     s.cut_power(1s);
     EXPECT_EQ(link.shown(s.a), link.staged);
+  });
+}
+
+TEST(ManifestCopies, ARemovalWaitsForARepair) {
+  play({.device_bytes = 16 * kMiB}, [](Scene& s) {
+    TestSnapshot& taken = s.snapshot(s.b, s.volume);
+    const SnapshotId id = taken.id;
+    const Barrier keys(s.a, Barrier::kBeforeWrite, s.all("snapmap"));
+    const auto repair = s.begin([&] {
+      const auto done =
+          s.a.run("repair", [id](fs::Filesystem& fs) { return fs.repair_manifest(id); });
+      return done ? 0 : reason_errno(done.error());
+    });
+    keys.await(s);
+    s.ok(s.remove(s.b, taken));
+    rt::sleep_for(1s);
+    EXPECT_EQ(s.monitor().list(s.all("snapmap")).size(), 2U);
+    keys.open();
+    EXPECT_EQ(s.join(repair), ESTALE);
+    s.settle();
+    EXPECT_FALSE(s.has(s.all("snapmap")));
   });
 }
 

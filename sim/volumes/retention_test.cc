@@ -4,6 +4,7 @@
 #include <fmt/format.h>
 
 #include "daemon/node.h"
+#include "meta/schema/scrub.h"
 #include "sim/volumes/scene.h"
 
 namespace etcfs::sim {
@@ -191,6 +192,34 @@ TEST(Holds, AReleaseWhoseReplyIsLostSucceeds) {
 }
 
 // --- Schedules
+
+TEST(Schedules, KeepWhatMayHaveTheLastReadableVersionOfAFile) {
+  play_with_short_hours([](Scene& s) {
+    const auto complete_pass = [&s](std::optional<Ino> damaged) {
+      const meta::Keys& keys = s.cluster().keys();
+      meta::ScrubState state =
+          meta::scrub_state_of(*s.cluster().etcd().range({meta::scrub_key(keys)}, {}));
+      state.last_data = {.completed_ms = meta::scrub_clock_ms(),
+                         .read_data = true,
+                         .damaged_files = damaged ? 1U : 0U};
+      if (damaged)
+        state.last_data->findings = {
+            {std::string(meta::kChecksumError), keys.inode(*damaged), "", *damaged}};
+      ++state.nonce;
+      ASSERT_TRUE(s.b.run("store the findings", [&](fs::Filesystem&) -> Result<void> {
+        ETCFS_CHECK(meta::store_scrub_state(s.b.kv(), keys, state, {}, rt::now() + 1s));
+        return {};
+      }));
+    };
+    const std::uint64_t first = begin_schedule(s, 1);
+    complete_pass(Ino(s.volume.id, 1));
+    sleep_until_hour(first + 3);
+    EXPECT_EQ(hours_since(s, first), (HourList{0, 3}));
+    complete_pass(Ino(kRootFamily, 1));  // outside the volume
+    sleep_until_hour(first + 4);
+    EXPECT_EQ(hours_since(s, first), (HourList{4}));
+  });
+}
 
 TEST(Schedules, TwoNodesTakeOneSnapshotAnHourAndRemoveOnlyThose) {
   play_with_short_hours([](Scene& s) {

@@ -17,13 +17,12 @@ class Files {
                          meta::kFeatureExtentRanges) != 0)
       report(Code::kFeatureMissing, keys_.super(),
              "range records need the feature 'extent-ranges'");
-    if (image_.super && (image_.features_used & ~image_.super->incompatible_features &
-                         meta::kFeatureChecksums) != 0)
+    const std::uint64_t missing =
+        image_.super ? image_.features_used & ~image_.super->incompatible_features : 0;
+    for (const std::string_view name :
+         meta::feature_names(missing & (meta::kFeatureChecksums | meta::kFeatureXxh3)))
       report(Code::kFeatureMissing, keys_.super(),
-             "extents with sums need the feature 'checksums'");
-    if (image_.super &&
-        (image_.features_used & ~image_.super->incompatible_features & meta::kFeatureXxh3) != 0)
-      report(Code::kFeatureMissing, keys_.super(), "XXH3 sums need the feature 'xxh3'");
+             "extents with sums need the feature '" + std::string(name) + "'");
     for (const auto& [ino, inode] : image_.inodes)
       if (!inode.extents.empty() || inode.external_extents) check_file(ino, inode);
     for (const auto& [ino, chunks] : image_.external) {

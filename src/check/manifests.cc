@@ -35,8 +35,7 @@ Result<BlockSet> file_blocks(const Image& image, block::Device& device, Snapshot
   const auto readable = [&](DeviceRange range) { return on_device(range, device_blocks); };
   if (place.empty() || !std::ranges::all_of(place, readable)) return Reason::kCorrupt;
   ETCFS_CHECK(verify_token(device, place.front().block, snapshot.token_hash));
-  ETCFS_TRY(const auto manifest, volume::Manifest::open(volume::manifest_source(device, place),
-                                                        snapshot.manifest_bytes));
+  ETCFS_TRY(const auto manifest, volume::open_stored(device, place, snapshot.manifest_bytes));
   if (manifest->families().size() != snapshot.families) return Reason::kCorrupt;
   ETCFS_CHECK(manifest->table().scan({}, [](const auto&) -> Result<bool> { return true; }));
   BlockSet blocks;

@@ -66,8 +66,10 @@ class SnapshotCheck {
              fmt::format("the name '{}' does not lead to the snapshot", printable(snapshot.name)));
     if (records_.job(JobKind::kRelease, id) != nullptr)
       report(Code::kJobInvalid, keys_.job(JobKind::kRelease, id), "the snapshot is not removed");
-    std::uint64_t blocks = 0;
-    for (const meta::DeviceRange range : records_.manifest_blocks(id)) blocks += range.blocks;
+    std::uint64_t blocks = 0, next = 0;  // a lost part shifts all later ones
+    if (const auto parts = records_.manifests.find(id); parts != records_.manifests.end())
+      for (const auto& [part, ranges] : parts->second)
+        if (part == next++) blocks += volume::block_count(ranges);
     const std::uint64_t needed = volume::kTokenBlocks + blocks_of(snapshot.manifest_bytes);
     if (blocks < needed && !image_.has_broken(keys_.manifest_parts(id)))
       report(Code::kSnapshotDamaged, keys_.snapshot(id),

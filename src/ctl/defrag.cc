@@ -105,8 +105,24 @@ class Defrag {
   bool unreadable_ = false;
 };
 
+const char* why_no_trim(const std::string& mountpoint) {
+  if (!input::mount_of_path(mountpoint)) return "not an EtcFS mount";
+  const auto settings = input::read_mount_settings(mountpoint);
+  if (!settings || !settings->contains("discard"))
+    return "mounted without the option discard, or the device does not support it";
+  return input::parse_switch(settings->at("discard")).value_or(false)
+             ? "the device does not support discard"
+             : "mounted without the option discard";
+}
+
+}  // namespace
+
+int defrag(const DefragOptions& options, std::ostream& out, std::ostream& err) {
+  return Defrag(options, out, err).run();
+}
+
 // The daemon works, and says how far it is.
-int watch_evacuation(const EvacuateOptions& options, std::ostream& out, std::ostream& err) {
+int evacuate(const EvacuateOptions& options, std::ostream& out, std::ostream& err) {
   constexpr const char* kName = "system.etcfs.evacuate";
   const char* const path = options.mountpoint.c_str();
   const std::string request =
@@ -143,26 +159,6 @@ int watch_evacuation(const EvacuateOptions& options, std::ostream& out, std::ost
         << " files left alone: heavy write load, no space to spare, or damaged data";
   out << "\n";
   return 0;
-}
-
-const char* why_no_trim(const std::string& mountpoint) {
-  if (!input::mount_of_path(mountpoint)) return "not an EtcFS mount";
-  const auto settings = input::read_mount_settings(mountpoint);
-  if (!settings || !settings->contains("discard"))
-    return "mounted without the option discard, or the device does not support it";
-  return input::parse_switch(settings->at("discard")).value_or(false)
-             ? "the device does not support discard"
-             : "mounted without the option discard";
-}
-
-}  // namespace
-
-int defrag(const DefragOptions& options, std::ostream& out, std::ostream& err) {
-  return Defrag(options, out, err).run();
-}
-
-int evacuate(const EvacuateOptions& options, std::ostream& out, std::ostream& err) {
-  return watch_evacuation(options, out, err);
 }
 
 int trim(const std::string& mountpoint, std::ostream& err) {

@@ -379,11 +379,12 @@ struct Node::Impl {
   void start_scrubber() {
     if (!config.scrub) return;
     const auto reclaim_orphan = [this](Ino ino) { fs->reclaim_orphan(ino); };
+    const auto repair_manifest = [this](SnapshotId id) { return fs->repair_manifest(id); };
     config.scrub->journal_fits = [this](std::uint64_t bytes) {
       return bytes + care->quota_bytes() / 10 <= care->available_bytes();
     };
     scrubber.emplace(cluster::scrub::Deps{paced_kv, keys, *guard, *stream, *membership, *space,
-                                          device, reclaim_orphan, config.fs.read_only},
+                                          device, reclaim_orphan, config.fs.read_only, repair_manifest},
                      *config.scrub);
   }
 

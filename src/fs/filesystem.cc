@@ -346,10 +346,8 @@ Result<void> Filesystem::fallocate(const Caller& caller, Ino ino, Handle handle,
 }
 
 Result<std::uint64_t> Filesystem::copy_range(const Caller& caller, const CopyRange& asked) {
-  // The kernel then copies through its page cache.
-  if (&tree_of(asked.from) != &tree_of(asked.to)) return Reason::kCrossVolume;
   ETCFS_TRY(const auto live, for_change(asked.to));
-  return live->range_ops.copy_range(caller, asked);
+  return live->range_ops.copy_range(caller, asked, meta::in_snapshots(asked.from) ? &volumes_->snapshot_tree : nullptr);
 }
 
 Result<OpenReply> Filesystem::opendir(Ino ino) {
@@ -435,6 +433,8 @@ Result<void> Filesystem::sync() { return impl_->syncer.sync(); }
 Result<void> Filesystem::syncfs() { return impl_->syncer.syncfs(); }
 
 void Filesystem::reclaim_orphan(Ino ino) { impl_->reaper.enqueue(ino); }
+
+Result<void> Filesystem::repair_manifest(SnapshotId id) { return volumes_->repairer.repair_manifest(id); }
 
 Filesystem::Stats Filesystem::stats() const {
   return {impl_->cache.inode_count(), impl_->cache.families().size(), impl_->io.dirty_bytes(),

@@ -224,6 +224,7 @@ class Filesystem {
 
   // Deletes the inode in the background unless it has a name or is in use. Does not block.
   void reclaim_orphan(Ino ino);
+  Result<void> repair_manifest(SnapshotId id);  // see SnapshotRepairer
 
   struct Stats {
     std::uint64_t inodes = 0, families = 0, dirty_bytes = 0, operations = 0, forwarded_changes = 0;

@@ -47,12 +47,13 @@ struct VolumeComponents {
 
   // snapshots/
   SnapshotViews views{{catalog, d.device, c.lease}};
+  const ManifestServices manifest_services{catalog, d.stream, d.space, c.device, d.device};
+  SnapshotRepairer repairer{manifest_services, views};
   SnapshotFollower follower{{d.space, c.device, c.io, c.lifecycle, c.reader, c.forced_sync,
-                             c.syncer, board, views, access, c.quota}};
+                             c.syncer, board, views, repairer, access, c.quota}};
   PinStore pins{{d.kv, d.guard, d.stream, c.reader, c.limits, catalog, c.guarded, board}};
-  SnapshotCreator creator{{pins, d.membership, d.super, c.reader, c.guarded,
-                           ManifestServices{catalog, d.stream, d.space, c.device, d.device}, board,
-                           c.options.in_place_grace}};
+  SnapshotCreator creator{{pins, d.membership, d.super, c.reader, c.guarded, manifest_services,
+                           board, c.options.in_place_grace}};
   SnapshotRemover snapshots{
       {d.stream, d.space, c.device, c.limits, catalog, c.guarded, board, pins}};
 
@@ -78,7 +79,7 @@ struct VolumeComponents {
   SnapshotScheduler scheduler{{c.lifecycle, c.reader, c.limits, catalog, c.guarded, board, creator,
                                snapshots, editor, read_only, c.options.schedule_hour}};
   ReplicaService replicas{
-      {d.super, c.limits, c.guarded, catalog, board, creator, loader, replacer}};
+      {d.super, c.limits, c.guarded, catalog, board, creator, editor, loader, replacer}};
   OwnerCounter counter{{d.kv, d.guard, d.stream, c.reader, catalog, board, c.escrow}};
   OwnerLimits owners{{d.stream, d.device, c.limits, catalog, board, editor, c.escrow, counter}};
   JobRunner runner{{d.keys, d.stream, d.membership, d.space, c.lifecycle, c.reader, c.quota, board,
@@ -87,7 +88,7 @@ struct VolumeComponents {
       {d.space, c.device, d.locks, c.io, c.lifecycle, c.reader, catalog, c.escrow}};
   VolumeService service{{d.super, d.stream, c.limits, editor, catalog, c.escrow, owners, c.runner,
                          waits, creator, snapshots, holds, scheduler, loader, remover, changes,
-                         replicas, read_only}};
+                         replicas, repairer, read_only}};
   ControlSessions sessions{{c.lifecycle, service}};
   VolumeUsage usage{{d.kv, d.keys, c.lease, c.cache, c.escrow}};
   LockBudget lock_budget{{c.advisory, views, usage, c.status, c.limits}};

@@ -47,8 +47,8 @@ Result<std::uint64_t> ManifestWriter::finish() {
   return table_.finish();
 }
 
-Result<std::unique_ptr<Manifest>> Manifest::open(ByteSource source, std::uint64_t size) {
-  ETCFS_TRY(auto table, TableReader::open(std::move(source), size));
+Result<std::unique_ptr<Manifest>> Manifest::open(ByteSources copies, std::uint64_t size) {
+  ETCFS_TRY(auto table, TableReader::open(std::move(copies), size));
   std::unique_ptr<Manifest> manifest(new Manifest(std::move(table)));
   std::vector<Family>& families = manifest->families_;
   const auto take = [&families](const TableReader::Record& record) -> Result<bool> {

@@ -55,7 +55,10 @@ class Manifest {
   };
   using ExtentRecordRef = std::shared_ptr<const ExtentRecord>;
 
-  static Result<std::unique_ptr<Manifest>> open(ByteSource source, std::uint64_t size);
+  static Result<std::unique_ptr<Manifest>> open(ByteSources copies, std::uint64_t size);
+  static Result<std::unique_ptr<Manifest>> open(ByteSource source, std::uint64_t size) {
+    return open(ByteSources{std::move(source)}, size);
+  }
 
   // Those of the inodes, and those in which directories allocate. Ascending, and never empty.
   const std::vector<Family>& families() const { return families_; }

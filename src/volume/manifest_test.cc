@@ -43,6 +43,25 @@ TEST(Table, ReturnsWhatWasWritten) {
   }
 }
 
+TEST(Table, TakesEachPartFromACopyInWhichItIsIntact) {
+  const std::string bytes = tables::write(numbered(300, 500));
+  const ByteSource failing = [](auto...) -> Result<std::string> { return Reason::kMedia; };
+  const auto copy_of = [&](const std::string& first, const std::string& second) {
+    std::string copied;
+    const auto reader = TableReader::open(
+        ByteSources{failing, tables::source_of(first), tables::source_of(second)}, bytes.size());
+    return reader && (*reader)->copy_to(tables::sink_to(copied)) ? copied : "";
+  };
+  for (const std::size_t place : {std::size_t{40'000}, bytes.size() - 60, bytes.size() - 1}) {
+    std::string first = bytes, second = bytes;
+    first[place] ^= 1;
+    second[0] ^= 1;
+    EXPECT_EQ(copy_of(first, second), bytes);
+    EXPECT_EQ(copy_of(second, first), bytes);
+    EXPECT_EQ(copy_of(first, first), "");
+  }
+}
+
 TEST(Table, ScansAPrefixFromAnyPosition) {
   const auto reader = open_table(numbered(500, 1000));  // a prefix spans several pages
   for (std::uint64_t from = 0; from <= 501; ++from) {

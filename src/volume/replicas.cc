@@ -1,6 +1,10 @@
 #include "volume/replicas.h"
 
+#include <fmt/format.h>
+
 #include <algorithm>
+
+#include "meta/schema/usage.h"
 
 namespace etcfs::volume {
 namespace {
@@ -33,6 +37,33 @@ Result<FoundSnapshot> shown_snapshot(const Catalog& catalog, VolumeId id, const 
     auto found = newest_marked(catalog, copy.lineage_of(id), copy.replica.copy_of, true, now);
     if (found || found.error() != Reason::kCompacted || now == at) return found;
   }
+}
+
+Result<std::uint64_t> promotion_bytes(const Catalog& catalog) {
+  ETCFS_TRY(const auto volumes, catalog.volumes());
+  std::uint64_t bytes = 0;
+  for (const auto& [id, record] : volumes) {
+    if (record.replaced) continue;
+    ETCFS_TRY(const FoundSnapshot shown, shown_snapshot(catalog, id, record));
+    if (shown) bytes += meta::etcd_bytes_of_clone(shown->record);
+  }
+  return bytes;
+}
+
+Result<void> check_receive_limit(const meta::CopySettings& copy, std::uint64_t blocks) {
+  if (copy.max_blocks == 0 || blocks <= copy.max_blocks) return {};
+  return invalid(
+      fmt::format("the files take {} bytes, which exceeds the copy's limit of {} bytes; see "
+                  "etcfsctl volume set --receive-limit",
+                  blocks << kBlockShift, copy.max_blocks << kBlockShift));
+}
+
+// Release 0.3 stored no number, so such a copy keeps as many as it has.
+std::uint32_t sender_keep(const meta::CopySettings& copy, std::optional<std::uint32_t> asked,
+                          std::size_t received) {
+  if (asked || copy.keep != 0) return asked.value_or(copy.keep);
+  return static_cast<std::uint32_t>(
+      std::clamp<std::size_t>(received, meta::kDefaultKeep, meta::kMaxKeep));
 }
 
 }  // namespace etcfs::volume

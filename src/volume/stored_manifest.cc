@@ -28,6 +28,26 @@ ByteSource manifest_source(block::Device& device, std::vector<meta::DeviceRange>
   };
 }
 
+std::uint64_t block_count(std::span<const meta::DeviceRange> blocks) {
+  std::uint64_t count = 0;
+  for (const meta::DeviceRange range : blocks) count += range.blocks;
+  return count;
+}
+
+ByteSources manifest_copies(ByteSource source, std::span<const meta::DeviceRange> blocks,
+                            std::uint64_t size) {
+  const auto shared = std::make_shared<const ByteSource>(std::move(source));
+  const std::uint64_t each = std::max<std::uint64_t>(blocks_of(size), 1), all = block_count(blocks);
+  ByteSources copies;
+  do {
+    copies.emplace_back([shared, start = copies.size() * each << kBlockShift](std::uint64_t offset,
+                                                                              std::size_t length) {
+      return (*shared)(start + offset, length);
+    });
+  } while (copies.size() < kMaxManifestCopies && kTokenBlocks + (copies.size() + 1) * each <= all);
+  return copies;
+}
+
 ByteSource with_read_ahead(ByteSource source, std::uint64_t size) {
   constexpr std::uint64_t kReadAheadBytes = 256 * kKiB;
   return [source = std::move(source), size, window = std::string(), start = std::uint64_t{0},
@@ -44,12 +64,24 @@ ByteSource with_read_ahead(ByteSource source, std::uint64_t size) {
   };
 }
 
+ByteSources with_read_ahead(ByteSources copies, std::uint64_t size) {
+  for (ByteSource& copy : copies) copy = with_read_ahead(std::move(copy), size);
+  return copies;
+}
+
+Result<std::unique_ptr<Manifest>> open_stored(block::Device& device,
+                                              const std::vector<meta::DeviceRange>& blocks,
+                                              std::uint64_t size) {
+  return Manifest::open(manifest_copies(manifest_source(device, blocks), blocks, size), size);
+}
+
 Result<std::unique_ptr<Manifest>> open_for_scan(const Catalog& catalog, block::Device& device,
                                                 SnapshotId id, const meta::Snapshot& snapshot,
                                                 Revision at) {
-  ETCFS_TRY(auto blocks, catalog.manifest_blocks(id, at));
+  ETCFS_TRY(const auto blocks, catalog.manifest_blocks(id, at));
   const std::uint64_t bytes = snapshot.manifest_bytes;
-  return Manifest::open(with_read_ahead(manifest_source(device, std::move(blocks)), bytes), bytes);
+  ByteSources copies = manifest_copies(manifest_source(device, blocks), blocks, bytes);
+  return Manifest::open(with_read_ahead(std::move(copies), bytes), bytes);
 }
 
 }  // namespace etcfs::volume

@@ -57,6 +57,30 @@ class Input {
   std::string_view rest_;
 };
 
+// The error is that of the first copy.
+template <class Read>
+Result<std::string> read_any_copy(const ByteSources& copies, const Read& read) {
+  Result<std::string> first = read(copies.front());
+  for (std::size_t n = 1; !first && n < copies.size(); ++n)
+    if (Result<std::string> other = read(copies[n])) return other;
+  return first;
+}
+
+// Returns the index with the trailer.
+Result<std::string> read_table_end(const ByteSources& copies, std::uint64_t size) {
+  if (size < kTrailerBytes) return Reason::kCorrupt;
+  const std::uint64_t index_end = size - kTrailerBytes;
+  return read_any_copy(copies, [index_end](const ByteSource& source) -> Result<std::string> {
+    ETCFS_TRY(const std::string trailer, source(index_end, kTrailerBytes));
+    const std::uint64_t index_bytes = block::load_le(trailer, kMagic.size());
+    if (!trailer.starts_with(kMagic) || index_bytes > index_end || index_bytes > kMaxIndexBytes)
+      return Reason::kCorrupt;
+    ETCFS_TRY(std::string index, source(index_end - index_bytes, index_bytes));
+    if (!trailer.ends_with(block::sha256(index))) return Reason::kCorrupt;
+    return std::move(index) + trailer;
+  });
+}
+
 }  // namespace
 
 Result<void> TableWriter::add(std::string_view key, std::string_view value) {
@@ -128,18 +152,29 @@ struct TableReader::Page {
   std::vector<Row> rows;
 };
 
-Result<std::unique_ptr<TableReader>> TableReader::open(ByteSource source, std::uint64_t size) {
-  if (size < kTrailerBytes) return Reason::kCorrupt;
-  const std::uint64_t index_end = size - kTrailerBytes;
-  ETCFS_TRY(const std::string trailer, source(index_end, kTrailerBytes));
-  const std::uint64_t index_bytes = block::load_le(trailer, kMagic.size());
-  if (!trailer.starts_with(kMagic) || index_bytes > index_end || index_bytes > kMaxIndexBytes)
-    return Reason::kCorrupt;
-  ETCFS_TRY(const std::string index, source(index_end - index_bytes, index_bytes));
-  if (!trailer.ends_with(block::sha256(index))) return Reason::kCorrupt;
-  std::unique_ptr<TableReader> reader(new TableReader(std::move(source)));
-  ETCFS_CHECK(reader->parse_index(index, index_end - index_bytes));
+Result<std::unique_ptr<TableReader>> TableReader::open(ByteSources copies, std::uint64_t size) {
+  ETCFS_TRY(const std::string end, read_table_end(copies, size));
+  std::unique_ptr<TableReader> reader(new TableReader(std::move(copies), size));
+  reader->hash_ = end.substr(end.size() - kHashBytes);
+  ETCFS_CHECK(reader->parse_index({end.data(), end.size() - kTrailerBytes}, size - end.size()));
   return reader;
+}
+
+Result<void> TableReader::copy_to(const ByteSink& sink) {
+  for (const PageInfo& info : index_) {
+    ETCFS_TRY(const std::string bytes, read_page(info));
+    ETCFS_CHECK(sink(bytes));
+  }
+  ETCFS_TRY(const std::string end, read_table_end(copies_, size_));
+  return end.ends_with(hash_) ? sink(end) : Reason::kCorrupt;
+}
+
+Result<std::string> TableReader::read_page(const PageInfo& info) const {
+  return read_any_copy(copies_, [&info](const ByteSource& source) -> Result<std::string> {
+    ETCFS_TRY(std::string bytes, source(info.offset, info.bytes));
+    if (block::sha256(bytes) != info.hash) return Reason::kCorrupt;
+    return bytes;
+  });
 }
 
 Result<void> TableReader::parse_index(std::string_view index, std::uint64_t page_bytes) {
@@ -169,8 +204,7 @@ Result<TableReader::PageRef> TableReader::page(std::size_t number) {
   }
   const PageInfo& info = index_[number];
   const auto loaded = std::make_shared<Page>();
-  ETCFS_TRY(loaded->bytes, source_(info.offset, info.bytes));
-  if (block::sha256(loaded->bytes) != info.hash) return Reason::kCorrupt;
+  ETCFS_TRY(loaded->bytes, read_page(info));
   ETCFS_CHECK(loaded->parse());
   const auto& rows = loaded->rows;
   if (rows.size() != info.records || loaded->key(rows.front()) != info.first_key)

@@ -17,6 +17,7 @@ namespace etcfs::volume {
 // Both may block. A source returns exactly the bytes that it is asked for, or an error.
 using ByteSink = std::function<Result<void>(std::string_view bytes)>;
 using ByteSource = std::function<Result<std::string>(std::uint64_t offset, std::size_t length)>;
+using ByteSources = std::vector<ByteSource>;  // copies of the same bytes; at least one
 
 inline constexpr std::size_t kMaxTableKeyBytes = 1024;
 inline constexpr std::size_t kMaxTableValueBytes = std::size_t{2} << 20;
@@ -48,7 +49,15 @@ class TableReader {
   // Returns whether to continue. May block.
   using Visitor = std::function<Result<bool>(const Record&)>;
 
-  static Result<std::unique_ptr<TableReader>> open(ByteSource source, std::uint64_t size);
+  // Each page comes from the first copy in which it is intact.
+  static Result<std::unique_ptr<TableReader>> open(ByteSources copies, std::uint64_t size);
+  static Result<std::unique_ptr<TableReader>> open(ByteSource source, std::uint64_t size) {
+    return open(ByteSources{std::move(source)}, size);
+  }
+
+  const std::string& hash() const { return hash_; }  // equal only for equal tables
+  // Passes on all bytes of the table, each after its verification.
+  Result<void> copy_to(const ByteSink& sink);
 
   std::uint64_t records() const { return records_; }
   Result<std::optional<std::string>> find(std::string_view key);
@@ -65,11 +74,14 @@ class TableReader {
   struct Page;
   using PageRef = std::shared_ptr<const Page>;
 
-  explicit TableReader(ByteSource source) : source_(std::move(source)) {}
+  TableReader(ByteSources copies, std::uint64_t size) : copies_(std::move(copies)), size_(size) {}
   Result<void> parse_index(std::string_view index, std::uint64_t page_bytes);
+  Result<std::string> read_page(const PageInfo& info) const;
   Result<PageRef> page(std::size_t number);
 
-  const ByteSource source_;
+  const ByteSources copies_;
+  const std::uint64_t size_;
+  std::string hash_;
   std::vector<PageInfo> index_;
   std::uint64_t records_ = 0;
   std::list<std::pair<std::size_t, PageRef>> cached_;  // the most recently used first

@@ -100,3 +100,15 @@ tests:
             exp_annotations: {summary: "home on f has not been replicated for 2h 20m 0s"}
           - exp_labels: {fs: g}
             exp_annotations: {summary: "A volume on g has not been replicated for 2h 20m 0s"}
+  - interval: 1m
+    input_series:
+      - {series: 'etcfs_promotion_etcd_bytes{fs="f",node="a"}', values: 50x9 70x40}
+      - {series: 'etcfs_etcd_used_bytes{fs="f",node="a"}', values: 20x50}
+      - {series: 'etcfs_etcd_quota_bytes{fs="f",node="a"}', values: 100x50}
+    alert_rule_test:
+      - {alertname: EtcfsPromotionWouldFail, eval_time: 35m, exp_alerts: []}
+      - alertname: EtcfsPromotionWouldFail
+        eval_time: 45m
+        exp_alerts:
+          - exp_labels: {fs: f}
+            exp_annotations: {summary: "The etcd of f has no room to promote all copies"}

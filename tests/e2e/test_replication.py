@@ -12,6 +12,7 @@ import multiprocessing
 import os
 import pty
 import random
+import re
 import shlex
 import shutil
 import signal
@@ -90,6 +91,10 @@ class TwoSites(CtlCase):
     def replicate(self, *args):
         return self.report("volume", "replicate", *args)
 
+    def change_and_replicate(self, volume, *args):
+        (volume / "changed").write_bytes(os.urandom(10))
+        return self.replicate(volume, *args)
+
     def link(self, volume):
         (link,) = self.report("volume", "replicas", volume)["replicas"]
         return link
@@ -157,8 +162,8 @@ class Replication(TwoSites):
 
         last = self.replicate(volume, copy)
         self.assertEqual((0, 0, sent["snapshot"]), (last["changed_inodes"], last["data_bytes"], last["since"]))
-        self.assertEqual([last["snapshot"]], self.snapshots(volume))
-        self.assertEqual(sorted([sent["snapshot"], last["snapshot"]]), self.snapshots(copy))
+        self.assertEqual([sent["snapshot"]], self.snapshots(volume))
+        self.assertEqual(sorted([sent["since"], sent["snapshot"]]), self.snapshots(copy))
         for path, role in ((volume, "source"), (copy, "copy")):
             link = self.link(path)
             self.assertEqual((role, last["snapshot"], False), (link["role"], link["snapshot"], link["unfinished"]))
@@ -202,6 +207,7 @@ class Replication(TwoSites):
             self.assertEqual(("new", number, 0o40750),
                              ((seen / "dir/page").read_text(), (seen / "same").stat().st_ino, seen.stat().st_mode))
             self.assertEqual(seen.stat().st_ino, (seen / "dir/..").stat().st_ino)
+            (volume / "added").unlink()
             self.replicate(volume, self.copy)
             self.eventually(errno.ESTALE, lambda: self.errno_of(os.fstat, page.fileno()))
         for call, *args in ((open, seen / "same", "w"), (open, seen / "new", "w"), (os.mkdir, seen / "dir/new"),
@@ -417,7 +423,7 @@ class Replication(TwoSites):
         self.assertEqual([self.link(other)["snapshot"]], base)
 
     def test_a_lower_keep_frees_space_before_the_transfer(self):
-        names = [self.replicate(self.volume, self.copy, "--keep=3")["snapshot"] for _ in range(3)]
+        names = [self.change_and_replicate(self.volume, self.copy, "--keep=3")["snapshot"] for _ in range(3)]
         (self.volume / "file").write_bytes(os.urandom(2 * MIB))
         self.refused("closed the", "volume", "replicate", self.volume, self.copy, "--keep=1", *cut_after(MIB))
         self.assertEqual(names[2:], self.snapshots(self.copy))
@@ -428,7 +434,8 @@ class Replication(TwoSites):
         self.refused("closed the", "volume", "replicate", self.volume, self.copy, *cut_after(2 * MIB))
         with open(self.shared_site().device, "r+b", buffering=0) as device:
             os.posix_fadvise(device.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
-            os.pwrite(device.fileno(), b"!", device.read().index(name.encode()))  # in the manifest
+            for found in re.finditer(name.encode(), device.read()):  # in each copy of the manifest
+                os.pwrite(device.fileno(), b"!", found.start())
             os.fsync(device)
         self.refused("the next run starts a new one", "volume", "replicate", self.volume, self.copy)
         self.replicate(self.volume, self.copy)

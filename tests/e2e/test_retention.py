@@ -179,6 +179,11 @@ class Schedules(RetentionCase):
         self.eventually(True, lambda: len(self.names(b)) > 1)
         manual, held = self.names(b)[:2]
         self.ctl("hold", "place", b / ".snapshots" / held, "audit")
+        self.eventually(True, lambda: len(self.names(b)) > 3)
+        preview = self.report("snapshot", "schedule", b, "--hourly", "2", "--dry-run")
+        self.assertEqual((True, 2), (preview["dry_run"], preview["hourly"]))
+        self.assertTrue(preview["removed_snapshots"])
+        self.assertLessEqual(set(preview["removed_snapshots"]), set(os.listdir(b / ".snapshots")))
         changed = self.ctl("snapshot", "schedule", b, "--hourly", "2")
         self.assertIn(f"volume {b} keeps 2 hourly snapshots", changed.stdout)
         self.ctl("volume", "rollback", a, held, "--discard", "--yes")

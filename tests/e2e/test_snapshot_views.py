@@ -339,6 +339,29 @@ class SnapshotViews(CtlCase):
             self.assertEqual(len(DATA), os.copy_file_range(source, copy, MIB))
         self.assertEqual(DATA, (on_a / "copy").read_bytes())
 
+    def test_a_copy_out_of_a_snapshot_keeps_holes(self):
+        on_a, on_b = self.volume()
+        with opened(on_a / "sparse", os.O_WRONLY | os.O_CREAT) as file:
+            os.pwrite(file, b"x", 8 * MIB)
+        snapshot = self.snapshot(on_b)
+        with opened(snapshot / "sparse", os.O_RDONLY) as source, opened(on_b / "copy", os.O_WRONLY | os.O_CREAT) as copy:
+            while os.copy_file_range(source, copy, 16 * MIB):
+                pass
+        self.assertEqual((bytes(8 * MIB) + b"x", 8), ((on_a / "copy").read_bytes(), (on_a / "copy").stat().st_blocks))
+
+    def test_the_time_of_the_snapshots_directory_follows_its_listing(self):
+        (on_a, on_b), (_, other) = self.volume(), self.volume()
+
+        def time_of_listing():
+            (other / ".snapshots").stat()  # the daemon caches the attributes of the last such directory
+            return (on_b / ".snapshots").stat().st_mtime_ns
+
+        times = [time_of_listing()]
+        for verb, name in (("create", "one"), ("create", "two"), ("remove", "one")):
+            self.ctl("snapshot", verb, on_a, name)
+            times.append(time_of_listing())
+        self.assertEqual((4, times[-1]), (len(set(times)), time_of_listing()))
+
     def test_a_read_only_bind_mount_has_the_remaining_errors(self):
         on_a, on_b = self.volume()
         populate(on_a)

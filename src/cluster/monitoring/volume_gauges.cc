@@ -100,8 +100,13 @@ void publish_volume_gauges(std::span<const VolumeState> volumes, std::size_t lis
   const auto& [fullest, due, replicas] = rankings;
   listed = std::min(listed, volumes.size());
   publish_each_volume(take_in_turn(rankings, listed));
-  std::uint64_t snapshots = 0;
-  for (const VolumeState& volume : volumes) snapshots += volume.snapshots;
+  std::uint64_t snapshots = 0, promotion_bytes = 0;
+  for (const VolumeState& volume : volumes) {
+    snapshots += volume.snapshots;
+    promotion_bytes += volume.promotion_bytes;
+  }
+  promotion_bytes == 0 ? metrics::set(GaugeSet::kPromotionBytes, {})
+                       : publish_total(GaugeSet::kPromotionBytes, promotion_bytes);
   publish_total(GaugeSet::kVolumes, volumes.size());
   publish_total(GaugeSet::kOmittedVolumes, volumes.size() - listed);
   publish_total(GaugeSet::kSnapshots, snapshots);

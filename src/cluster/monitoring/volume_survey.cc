@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "meta/paged_range.h"
+#include "meta/schema/usage.h"
 #include "rt/rt.h"
 
 namespace etcfs::cluster {
@@ -38,6 +39,7 @@ void VolumeSurvey::History::add(const meta::Snapshot& snapshot) {
                                     std::pair(link.confirmed->generation, link.confirmed->taken)) {
     link.confirmed = mark;
     link.usage = snapshot.usage;
+    link.clone_bytes = meta::etcd_bytes_of_clone(snapshot);
   }
 }
 
@@ -154,6 +156,7 @@ std::vector<VolumeState> VolumeSurvey::volumes() const {
         shown != history.links.end()) {
       states.back().usage.blocks = shown->second.usage.blocks;
       states.back().usage.inodes = shown->second.usage.inodes;
+      states.back().promotion_bytes = shown->second.clone_bytes;
     }
   }
   return states;

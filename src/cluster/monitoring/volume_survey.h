@@ -25,6 +25,7 @@ struct VolumeState {
   std::optional<std::int64_t> last_snapshot;
   std::optional<std::int64_t> snapshot_due;  // with a schedule
   std::optional<std::int64_t> replicated;    // the state of its stalest replica, or its own as one
+  std::uint64_t promotion_bytes = 0;         // in etcd, if it is a copy
 };
 
 class VolumeSurvey {
@@ -45,6 +46,7 @@ class VolumeSurvey {
   struct Link {
     std::optional<meta::ReplicaMark> confirmed;  // of the newest complete transfer
     meta::Amount usage;                          // in its snapshot
+    std::uint64_t clone_bytes = 0;               // of that snapshot, in etcd
     bool sending = false;
   };
   struct History {

@@ -18,7 +18,7 @@ const meta::Extent* written_from(const std::vector<meta::Extent>& extents, std::
 }  // namespace
 
 // Snapshots come last, because most of their data has then been read as that of files.
-Result<void> MediaScan::run() {
+Result<void> MediaScan::run(const RepairManifest& repair) {
   const meta::ScrubPass& pass = job_.pass();
   const std::string first_key = pass.cursor;
   const std::uint64_t first_block = pass.cursor_block;
@@ -32,7 +32,7 @@ Result<void> MediaScan::run() {
     ETCFS_CHECK(job_.sweep(
         job_.families("x", pass.family_end, {.key = first_key, .limit = kExtentPage}), visit));
   }
-  ETCFS_CHECK(SnapshotScan(job_, catalog_, probe_, report_).run());
+  ETCFS_CHECK(SnapshotScan(job_, catalog_, probe_, report_, repair).run());
   return report_.publish();
 }
 

@@ -15,7 +15,7 @@ class MediaScan {
       : job_(job), probe_(job, device, busy) {}
 
   // Continues at the pass's cursor. kIo: this node cannot read the device at all. Blocks.
-  Result<void> run();
+  Result<void> run(const RepairManifest& repair);
 
  private:
   Result<void> read_record(const meta::KeyValue& kv, std::uint64_t from);

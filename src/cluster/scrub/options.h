@@ -3,9 +3,14 @@
 #include <cstdint>
 #include <functional>
 
+#include "base/ids.h"
+#include "base/result.h"
 #include "base/units.h"
 
 namespace etcfs::cluster::scrub {
+
+// Adds a copy of a snapshot's manifest. Blocks.
+using RepairManifest = std::function<Result<void>(SnapshotId)>;
 
 struct Options {
   Nanos interval = std::chrono::hours(24);  // from the end of a pass; 0: only on request

@@ -26,9 +26,15 @@ Result<void> Pass::run() {
   }
   if (pass.read_data) {
     ETCFS_CHECK(job_.commit({meta::delete_scrub_journal(deps_.keys)}));
-    ETCFS_CHECK(MediaScan(job_, deps_.device, busy_).run());
+    ETCFS_CHECK(
+        MediaScan(job_, deps_.device, busy_).run(std::bind_front(&Pass::repair_manifest, this)));
   }
   return job_.complete();
+}
+
+Result<void> Pass::repair_manifest(SnapshotId id) {
+  if (!deps_.repair_manifest || (deps_.read_only && deps_.read_only())) return Reason::kReadOnly;
+  return uninterrupted([&] { return deps_.repair_manifest(id); });
 }
 
 Result<void> Pass::scrub_metadata() {

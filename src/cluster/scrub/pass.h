@@ -20,6 +20,7 @@ class Pass {
 
  private:
   Result<void> scrub_metadata();
+  Result<void> repair_manifest(SnapshotId id);
   bool known_to_allocator(std::uint64_t block) const;
   Result<ChunkBits> confirm_with_allocator(const ChunkBits& leaks);
   Result<void> reclaim_blocks(const Scan& scan, const ChunkBits& confirmed);

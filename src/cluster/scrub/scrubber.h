@@ -23,6 +23,7 @@ struct Deps {
   block::Device& device;
   std::function<void(Ino)> reclaim_orphan;  // must not block
   std::function<bool()> read_only;          // may be null
+  RepairManifest repair_manifest;           // may be null
 };
 
 class Scrubber {

@@ -4,6 +4,7 @@
 
 #include <sstream>
 
+#include "base/log.h"
 #include "volume/extent_cursor.h"
 #include "volume/stored_manifest.h"
 
@@ -91,16 +92,45 @@ Result<void> SnapshotScan::read_snapshot(SnapshotId id) {
   return report(id, {{"", {meta::kMediaError, "the snapshot's list of files is damaged"}}});
 }
 
+// A manifest with an intact copy has lost nothing, so a damaged one is no finding.
+Result<void> SnapshotScan::check_copies(SnapshotId id, const volume::ByteSources& copies,
+                                        std::uint64_t bytes) {
+  std::size_t intact = 0;
+  for (const volume::ByteSource& copy : copies) {
+    const auto table = volume::TableReader::open(copy, bytes);
+    const Result<void> read =
+        table ? (*table)->copy_to([this](auto) { return job_.pace(); }) : table.failure();
+    if (!read && read.error() != Reason::kCorrupt) return read;
+    intact += read.has_value();
+  }
+  if (intact >= 2) return {};
+  ETCFS_CHECK(job_.commit());  // renews the claim, so that no other node repairs it too
+  ETCFS_CHECK(live_record(id));
+  const Result<void> repaired =
+      copies.size() < volume::kMaxManifestCopies ? repair_(id) : Reason::kTooBig;
+  if (!repaired && repaired.error() == Reason::kStale) return repaired;
+  if (repaired && intact == copies.size()) return {};
+  ETCFS_LOG_WARN(repaired ? "repaired a damaged copy of a snapshot's manifest; check the device"
+                          : "a snapshot's manifest has fewer than two intact copies",
+                 log::field("snapshot", id.v), log::field("damaged", copies.size() - intact),
+                 log::field("cause", repaired ? "" : repaired.message()));
+  return {};
+}
+
 Result<void> SnapshotScan::read_files(SnapshotId id) {
   ETCFS_TRY(const meta::Snapshot record, live_record(id));
-  ETCFS_TRY(auto blocks, catalog_.manifest_blocks(id));
+  ETCFS_TRY(const auto blocks, catalog_.manifest_blocks(id));
   if (blocks.empty()) return Reason::kCorrupt;
-  ETCFS_TRY(const auto bad_token,
-            probe_.examine({0, blocks[0].block, volume::kTokenBlocks}, false));
-  if (bad_token) return Reason::kCorrupt;
+  if (!record.token_hash.empty()) {
+    ETCFS_TRY(const auto bad_token,
+              probe_.examine({0, blocks[0].block, volume::kTokenBlocks}, false));
+    if (bad_token) return Reason::kCorrupt;
+  }
   const std::uint64_t bytes = record.manifest_bytes;
-  auto source = volume::with_read_ahead(probe_.manifest_source(std::move(blocks)), bytes);
-  ETCFS_TRY(manifest_, volume::Manifest::open(std::move(source), bytes));
+  const volume::ByteSources copies = volume::with_read_ahead(
+      volume::manifest_copies(probe_.manifest_source(blocks), blocks, bytes), bytes);
+  ETCFS_CHECK(check_copies(id, copies, bytes));
+  ETCFS_TRY(manifest_, volume::Manifest::open(copies, bytes));
   ETCFS_CHECK(manifest_->for_each_entry([](const auto&) -> Result<bool> { return true; }));
   return manifest_->for_each_stored_inode([&](Ino ino, const meta::Inode& inode) {
     return ino < ino_ ? Result<void>() : read_file(id, ino, inode);

@@ -16,8 +16,9 @@ namespace etcfs::cluster::scrub {
 
 class SnapshotScan {
  public:
-  SnapshotScan(Job& job, const volume::Catalog& catalog, DataProbe& probe, DataReport& report)
-      : job_(job), catalog_(catalog), probe_(probe), report_(report) {}
+  SnapshotScan(Job& job, const volume::Catalog& catalog, DataProbe& probe, DataReport& report,
+               const RepairManifest& repair)
+      : job_(job), catalog_(catalog), probe_(probe), report_(report), repair_(repair) {}
 
   static bool has_begun(const meta::ScrubPass& pass) { return pass.cursor.starts_with('~'); }
   Result<void> run();  // continues at the pass's cursor, and blocks
@@ -29,6 +30,7 @@ class SnapshotScan {
   // These return kStale once the snapshot `id` has been removed.
   Result<meta::Snapshot> live_record(SnapshotId id);
   Result<void> read_snapshot(SnapshotId id);
+  Result<void> check_copies(SnapshotId id, const volume::ByteSources& copies, std::uint64_t bytes);
   Result<void> read_files(SnapshotId id);
   Result<void> read_file(SnapshotId id, Ino ino, const meta::Inode& inode);
   Result<void> report_faults(SnapshotId id);
@@ -38,6 +40,7 @@ class SnapshotScan {
   const volume::Catalog& catalog_;
   DataProbe& probe_;
   DataReport& report_;
+  const RepairManifest& repair_;
   // The position, which does not pass a fault in `faults_`.
   VolumeId lineage_;
   SnapshotId snapshot_;

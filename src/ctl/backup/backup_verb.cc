@@ -285,8 +285,7 @@ class BackupCommand {
 
   // Damage that the snapshot has is still in etcd, because a repair needs all nodes unmounted.
   void examine() {
-    auto manifest = volume::Manifest::open(volume::manifest_source(*device_, header_.blocks),
-                                           header_.snapshot.manifest_bytes);
+    auto manifest = volume::open_stored(*device_, header_.blocks, header_.snapshot.manifest_bytes);
     const backup::Backup taken{header_, manifest ? std::move(*manifest) : nullptr};
     health_ = backup::examine(c_, manifest ? &taken : nullptr, on_progress_);
     header_.damaged = health_.damaged;

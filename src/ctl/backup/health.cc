@@ -43,7 +43,7 @@ bool has_damaged_file(const meta::Keys& keys, const meta::ScrubPass& pass) {
 // A check that has just passed outdates the pass's findings in the metadata.
 std::string scrub_problem(const meta::Keys& keys, const meta::ScrubPass& pass, bool checked) {
   if (pass.reclaimed_bytes > 0) return "has freed blocks whose file was lost";
-  const bool in_metadata = !checked && pass.finding_count > pass.damaged_files;
+  const bool in_metadata = !checked && pass.metadata_findings() > 0;
   const bool unlisted = pass.damaged_files > 0 &&
                         std::ranges::none_of(pass.findings, &meta::ScrubFinding::is_about_data);
   return in_metadata || unlisted || has_damaged_file(keys, pass) ? "has findings" : "";

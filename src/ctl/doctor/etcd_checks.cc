@@ -7,6 +7,7 @@
 #include "ctl/output.h"
 #include "ctl/pacing/tool_kv.h"
 #include "input/values.h"
+#include "volume/replicas.h"
 
 namespace etcfs::ctl::doctor {
 namespace {
@@ -86,10 +87,9 @@ Check check_compaction(const Context& context) {
                  "and mount with --external-compaction.");
 }
 
-Check check_quota(const Context& context, const meta::Kv::Status& status) {
-  const cluster::EtcdCareOptions options = etcd_care_options(context.common);
-  const std::uint64_t real = cluster::effective_quota(
-      context.kv, status, {.quota_bytes = options.quota_bytes}, context.deadline());
+// `real` is etcd's own quota.
+Check check_quota(const cluster::EtcdCareOptions& options, const meta::Kv::Status& status,
+                  std::uint64_t real) {
   const std::uint64_t quota = options.use_reported_quota ? real : options.quota_bytes;
   const bool reported =
       options.use_reported_quota && (status.quota_bytes > 0 || quota != options.quota_bytes);
@@ -116,6 +116,23 @@ Check check_quota(const Context& context, const meta::Kv::Status& status) {
                  "Run 'etcdctl defrag' on one member at a time.");
 }
 
+void check_promotion(const Context& context, std::uint64_t used, std::uint64_t quota,
+                     Checks& checks) {
+  const volume::Catalog catalog(context.kv, context.keys, [deadline = context.deadline()] {
+    return rt::now() < deadline ? Result<void>() : Reason::kTimeout;
+  });
+  const auto needed = volume::promotion_bytes(catalog);
+  if (!needed)
+    return checks.push_back({"replicas", kSkipped, std::string(reason_text(needed.error()))});
+  if (*needed == 0) return;
+  const std::uint64_t ceiling = quota / 10 * 8, room = ceiling - std::min(ceiling, used);
+  checks.push_back(
+      verdict("replicas", *needed <= room, kWarning,
+              fmt::format("the promotion of all copies needs {} in etcd, which has room for {}",
+                          human_bytes(*needed), human_bytes(room)),
+              "A promotion may fail. Raise --quota-backend-bytes and etcd-quota."));
+}
+
 void check_status(const Context& context, Checks& checks) {
   const auto status = cluster::database_status(context.kv, context.deadline());
   if (!status && status.error() == Reason::kAccess)
@@ -127,7 +144,12 @@ void check_status(const Context& context, Checks& checks) {
   checks.push_back(verdict(
       "etcd-version", !cluster::known_bad_server(status->version), kWarning, status->version,
       "This version can return stale reads. Use 3.4.42, 3.5.28, 3.6.9 or later."));
-  checks.push_back(check_quota(context, *status));
+  const cluster::EtcdCareOptions options = etcd_care_options(context.common);
+  const std::uint64_t real = cluster::effective_quota(
+      context.kv, *status, {.quota_bytes = options.quota_bytes}, context.deadline());
+  checks.push_back(check_quota(options, *status, real));
+  check_promotion(context, static_cast<std::uint64_t>(status->db_used_bytes),
+                  options.use_reported_quota ? real : options.quota_bytes, checks);
   if (status->revision == Revision{})
     return checks.push_back({"etcd-alarms", kSkipped, "this user may not read them"});
   checks.push_back(verdict("etcd-alarms", status->alarms.empty(), kError,

@@ -54,7 +54,7 @@ Result<Admission> admit_reversal(const Open& options, const Offer& source,
   if (!options.reverse)
     return invalid("it is the former source of this volume; --reverse makes it the copy");
   if (options.discard)  // the daemon checks this too, but only after the transfer
-    ETCFS_CHECK(meta::check_not_held(volume.holds, "volume " + in_quotes(volume.name)));
+    ETCFS_CHECK(meta::check_not_held(volume));
   return Admission{common->link, options.full ? 0 : common->id};
 }
 

@@ -22,6 +22,10 @@ enum class FrameKind : std::uint8_t {
   kCommit,
   kDone,
   kSize,  // the length of the whole stream, as in Commit; it precedes the files' data
+  kFinish,
+  kOpenForRepair,  // the path of a volume; the reply is kLocked, although nothing is locked
+  kFetch,          // the reply is kData or kUnreadable
+  kUnreadable,     // the cause
 };
 inline constexpr std::size_t kMaxFrameBytes = kMiB;
 

@@ -8,6 +8,7 @@
 #include "ctl/replication/staging_file.h"
 #include "ctl/replication/verbs.h"
 #include "ctl/volumes/inventory.h"
+#include "ctl/volumes/operands.h"
 
 namespace etcfs::ctl::replication {
 namespace {
@@ -21,7 +22,8 @@ struct LinkOptions {
 class LinkCommand {
  public:
   LinkCommand(const Common& common, const LinkOptions& options, std::ostream& err)
-      : path_(common.operands[0]),
+      : operands_(common.operands),
+        path_(common.operands[0]),
         json_(common.json),
         dry_run_(options.dry_run),
         peer_(options.peer),
@@ -51,16 +53,23 @@ class LinkCommand {
   }
 
   Result<std::string> promote() {
-    ETCFS_TRY(const MountedVolume found, resolve_volume(path_));
+    std::vector<std::string> operands = operands_;
+    split_snapshot_path(operands);
+    ETCFS_TRY(const MountedVolume found, resolve_volume(operands[0]));
     Site site(found.mountpoint, progress_);
-    ETCFS_TRY(
-        const meta::ControlReply reply,
-        site.call({.operation = meta::ControlOperation::kPromoteCopy, .volume = found.volume.id}));
+    meta::ControlRequest request{.operation = meta::ControlOperation::kPromoteCopy,
+                                 .volume = found.volume.id};
+    if (operands.size() > 1) {
+      request.operation = meta::ControlOperation::kPromoteSnapshot;
+      ETCFS_TRY(request.snapshot, snapshot_named(site, found.volume, operands[1]));
+    }
+    ETCFS_TRY(const meta::ControlReply reply, site.call(request));
     const meta::VolumeInfo& volume = reply.volumes.at(0);
     const meta::Snapshot& snapshot = reply.snapshots.at(0).record;
     discard_staged(found.mountpoint, volume.record.lineage_of(volume.id));
     const std::string path = path_of(found.mountpoint, volume);
-    const std::string taken = utc({.sec = snapshot.replica->taken});
+    const std::string taken =
+        utc({.sec = snapshot.replica ? snapshot.replica->taken : snapshot.created});
     if (!json_)
       return fmt::format("promoted volume {}; it has the files of {}\n", escape_controls(path),
                          taken);
@@ -100,6 +109,18 @@ class LinkCommand {
   }
 
  private:
+  static Result<SnapshotId> snapshot_named(Site& site, const meta::VolumeInfo& volume,
+                                           const std::string& name) {
+    ETCFS_TRY(const meta::ControlReply reply,
+              site.call({.operation = meta::ControlOperation::kListSnapshots,
+                         .name = name,
+                         .volume = volume.id,
+                         .live_only = true}));
+    for (const meta::SnapshotInfo& snapshot : reply.snapshots)
+      if (snapshot.record.name == name) return snapshot.id;
+    return invalid("the copy has no snapshot " + in_quotes(name));
+  }
+
   std::string report_end(const Dropped& dropped) const {
     for (const std::string& warning : dropped.warnings)
       err_ << "etcfsctl: warning: " << escape_controls(warning) << '\n';
@@ -119,6 +140,7 @@ class LinkCommand {
     return text;
   }
 
+  const std::vector<std::string>& operands_;
   const std::string& path_;
   const bool json_, dry_run_;
   const std::string peer_;
@@ -144,10 +166,14 @@ Verb with_link_method(Verb verb, Result<std::string> (LinkCommand::*method)(),
 namespace etcfs::ctl {
 
 Verb volume_promote_verb() {
-  return replication::with_link_method({.name = "promote",
-                                        .help = "Turn a replicated copy into a writable volume",
-                                        .positionals = {{"PATH", "The copy"}}},
-                                       &replication::LinkCommand::promote);
+  return replication::with_link_method(
+      {.name = "promote",
+       .help = "Turn a replicated copy into a writable volume",
+       .positionals = {{"PATH", "The copy, or one of its snapshots"},
+                       {"SNAPSHOT",
+                        "Take the files of this snapshot (default: the newest transfer)",
+                        /*optional=*/true}}},
+      &replication::LinkCommand::promote);
 }
 
 Verb volume_replicas_verb() {

@@ -5,7 +5,11 @@
 #include <utility>
 
 #include "base/text.h"
+#include "ctl/replication/settings.h"
 #include "input/mounts.h"
+#include "meta/schema/features.h"
+#include "meta/schema/usage.h"
+#include "volume/replicas.h"
 
 namespace etcfs::ctl::replication {
 
@@ -24,8 +28,9 @@ Result<void> check_shared_locks(const std::string& mountpoint) {
 
 }  // namespace
 
-Result<void> Receiver::run() {
-  ETCFS_TRY(options_, channel_.expect(FrameKind::kOpen, wire::decode_open));
+Result<void> Receiver::run(const Frame& first) {
+  if (first.kind != FrameKind::kOpen) return channel_.unexpected(first.kind);
+  ETCFS_TRY(options_, wire::decode_open(first.payload).context("a message"));
   ETCFS_CHECK(lock_destination());
   ETCFS_CHECK(channel_.write(FrameKind::kLocked, site_->address()));
   ETCFS_TRY(source_, channel_.expect(FrameKind::kOffer, wire::decode_offer));
@@ -33,6 +38,10 @@ Result<void> Receiver::run() {
   for (;;) {
     ETCFS_TRY(const Frame frame, channel_.read());
     if (frame.kind == FrameKind::kEnd) return {};
+    if (frame.kind == FrameKind::kFinish) {
+      ETCFS_CHECK(finish(frame.payload));
+      continue;
+    }
     if (frame.kind != FrameKind::kBegin) return channel_.unexpected(frame.kind);
     ETCFS_TRY(const wire::Begin begin, wire::decode_begin(frame.payload).context("a message"));
     Result<void> done = transfer(begin);
@@ -46,14 +55,8 @@ Result<void> Receiver::run() {
 
 Result<void> Receiver::lock_destination() {
   const std::string& path = options_.destination;
-  if (path.empty() || path.find('\0') != path.npos) return invalid("the path is not valid");
-  const auto [directory, name] = split_name(std::filesystem::path(directory_) / path);
-  ETCFS_TRY(const MountedDirectory parent, resolve_directory(directory));
-  if (!directory_.empty()) {
-    ETCFS_TRY(const MountedDirectory allowed, resolve_directory(directory_));
-    if (allowed.ino != parent.ino || allowed.mountpoint != parent.mountpoint)
-      return invalid("it accepts only volumes in " + directory_);
-  }
+  ETCFS_TRY(const auto place, confined_place(directory_, path));
+  const auto& [parent, name] = place;
   ETCFS_CHECK(check_shared_locks(parent.mountpoint));
   site_.emplace(parent.mountpoint, progress_);
   ETCFS_TRY(meta::VolumeInfo volume, find_or_create(parent.ino, name).context(path));
@@ -81,10 +84,15 @@ Result<void> Receiver::admit_source() {
     (void)staging_->clear();
   if (!admitted) return admitted.failure().context(path);
   admitted_ = *admitted;
+  const auto asked =
+      options_.keep_given ? std::optional(static_cast<std::uint32_t>(options_.keep)) : std::nullopt;
+  keep_ = volume::sender_keep(volume.copy, asked, received_count());
+  ETCFS_CHECK(store_keep());
   // An interrupted run or a higher --keep may have left snapshots whose space this run needs.
   ETCFS_CHECK(prune(source_.snapshots));
-  wire::Ready ready{
-      .link = admitted_.link, .base = admitted_.base, .version = wire::kReceiverVersion};
+  wire::Ready ready{.link = admitted_.link,
+                    .base = admitted_.base,
+                    .version = site_->features() == 0 ? wire::kTakesSize : wire::kTakesFinish};
   if (const auto* shown = shown_snapshot(site_->snapshots(), volume))
     ready.shown = shown->record.replica->id;
   ETCFS_TRY(ready.ended, ended_links());
@@ -93,6 +101,16 @@ Result<void> Receiver::admit_source() {
     ready.offset = saved.offset;
   }
   return channel_.write(FrameKind::kReady, wire::encode(ready));
+}
+
+Result<void> Receiver::store_keep() {
+  const meta::Volume& volume = site_->volume().record;
+  if (volume.replica.copy_of == 0 || volume.copy.keep == keep_ ||
+      (site_->features() & meta::kFeatureCopySettings) == 0)
+    return {};
+  ETCFS_CHECK(site_->call(
+      {.operation = ControlOperation::kSetCopy, .volume = site_->lineage(), .keep = keep_}));
+  return {};
 }
 
 // The earlier copy at this path may have been removed, or only renamed.
@@ -131,6 +149,9 @@ void Receiver::discard_abandoned() {
 }
 
 Result<void> Receiver::transfer(const wire::Begin& begin) {
+  if (const meta::Volume& volume = site_->volume().record; volume.replica.copy_of != 0)
+    if (const auto fits = volume::check_receive_limit(volume.copy, begin.used_blocks); !fits)
+      return Err(Reason::kNoSpace, fits.message());
   ETCFS_CHECK(staging_->begin({begin.id, admitted_.base, begin.offset}));
   ETCFS_TRY(const wire::Commit commit, store_stream());
   wire::Done done;
@@ -142,9 +163,40 @@ Result<void> Receiver::transfer(const wire::Begin& begin) {
   ETCFS_CHECK(staging_->clear());
   if (site_->volume().record.replica.copy_of == 0) {
     ETCFS_TRY(done.kept, demote());
+    ETCFS_CHECK(store_keep());
   }
   ETCFS_CHECK(prune());
-  done.warnings = std::exchange(dropped_.warnings, {});
+  return report(std::move(done));
+}
+
+Result<void> Receiver::finish(std::string_view frame) {
+  ETCFS_TRY(const wire::Finish finish, wire::decode_finish(frame).context("a message"));
+  const meta::Volume& volume = site_->volume().record;
+  const meta::SnapshotInfo* shown = shown_snapshot(site_->snapshots(), volume);
+  if (!shown || shown->record.replica->id != admitted_.base)
+    return channel_.unexpected(FrameKind::kFinish);
+  // A transfer would have noticed this.
+  ETCFS_TRY(const meta::ControlReply now,
+            site_->call({.operation = ControlOperation::kListVolumes, .volume = site_->lineage()}));
+  if (now.volumes.empty() || now.volumes[0].record.replica != volume.replica)
+    return invalid("the copy was promoted or removed during the run");
+  if (finish.unchanged_at != 0) ETCFS_CHECK(site_->renew(*shown, finish.unchanged_at));
+  wire::Done done{.warnings = apply_settings(*site_, finish.settings)};
+  if (options_.keep_given && options_.keep < volume.copy.min_keep)
+    done.warnings.push_back(
+        fmt::format("the copy keeps {} snapshots, as its --min-keep says", volume.copy.min_keep));
+  const std::uint64_t needed = meta::etcd_bytes_of_clone(shown->record);
+  if (const std::uint64_t room = site_->etcd_room().value_or(needed); needed > room)
+    done.warnings.push_back(
+        fmt::format("the copy cannot be promoted: its files need {} in etcd, which has room for "
+                    "{}; raise etcd's quota",
+                    human_bytes(needed), human_bytes(room)));
+  return report(std::move(done));
+}
+
+Result<void> Receiver::report(wire::Done done) {
+  for (std::string& warning : std::exchange(dropped_.warnings, {}))
+    done.warnings.push_back(std::move(warning));
   done.removed = std::exchange(dropped_.names, {});
   return channel_.write(FrameKind::kDone, wire::encode(done));
 }
@@ -183,13 +235,6 @@ Result<void> Receiver::check_room(std::string_view size_frame) const {
                  fmt::format("No space left on device: the transfer needs {}, and {} has {}",
                              human_bytes(needed), site_->mountpoint(), human_bytes(available)));
   }
-}
-
-bool Receiver::replaces_a_snapshot() const {
-  const auto is_own = [this](const meta::SnapshotInfo& snapshot) {
-    return snapshot.record.replica->link == admitted_.link && snapshot.record.is_received();
-  };
-  return std::cmp_greater_equal(std::ranges::count_if(site_->snapshots(), is_own), options_.keep);
 }
 
 // No retention removes an ordinary snapshot. Its name lets a repeated run find it.
@@ -246,7 +291,7 @@ Result<void> Receiver::prune(const std::vector<std::uint64_t>& spared) {
   std::uint64_t received = 0;
   const auto expired = [&](const meta::SnapshotInfo& snapshot) {
     return snapshot.record.replica->link == admitted_.link &&
-           (!snapshot.record.is_received() || ++received > options_.keep) &&
+           (!snapshot.record.is_received() || ++received > kept_count()) &&
            std::ranges::count(spared, snapshot.record.replica->id) == 0;
   };
   return site_->drop(expired, dropped_);

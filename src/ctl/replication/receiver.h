@@ -14,7 +14,7 @@ class Receiver {
       : channel_(channel), directory_(std::move(directory)), progress_(progress) {}
 
   // Serves transfers until the sender closes the channel. Blocks.
-  Result<void> run();
+  Result<void> run(const Frame& first);
 
  private:
   Result<void> lock_destination();
@@ -25,7 +25,12 @@ class Receiver {
   Result<void> transfer(const meta::replication::Begin& begin);
   Result<meta::replication::Commit> store_stream();
   Result<void> check_room(std::string_view size_frame) const;
-  bool replaces_a_snapshot() const;  // the retention removes one after the next transfer
+  Result<void> finish(std::string_view frame);
+  Result<void> report(meta::replication::Done done);
+  Result<void> store_keep();
+  std::size_t received_count() const { return history_length(site_->snapshots(), admitted_.link); }
+  std::size_t kept_count() const { return std::max(keep_, site_->volume().record.copy.min_keep); }
+  bool replaces_a_snapshot() const { return received_count() >= kept_count(); }
   Result<std::string> keep_replaced();
   Result<void> apply(const meta::replication::Begin& begin, std::uint64_t changes_bytes);
   Result<std::string> demote();
@@ -37,7 +42,8 @@ class Receiver {
   meta::replication::Open options_;
   meta::replication::Offer source_;
   Admission admitted_;
-  Dropped dropped_;  // since the last report
+  std::uint32_t keep_ = 0;  // see CopySettings
+  Dropped dropped_;         // since the last report
   std::optional<Site> site_;
   std::optional<StagingFile> staging_;
 };

@@ -4,6 +4,9 @@
 
 #include <algorithm>
 
+#include "ctl/replication/settings.h"
+#include "volume/replicas.h"
+
 namespace etcfs::ctl::replication {
 
 namespace wire = meta::replication;
@@ -50,8 +53,48 @@ Result<SendReport> Sender::run(const wire::Open& open) {
     ETCFS_CHECK(transfer(meta::SnapshotInfo(*partial), ready_.offset));
   }
   ETCFS_TRY(const meta::SnapshotInfo snapshot, take_snapshot(offer.generation));
-  ETCFS_CHECK(transfer(snapshot, 0));
+  wire::Finish finish;
+  ETCFS_TRY(const bool unchanged, is_unchanged(snapshot));
+  if (unchanged) {
+    finish.unchanged_at = snapshot.record.replica->taken;
+    report_.snapshot = base_->record.name;
+    ETCFS_CHECK(drop([&](const meta::SnapshotInfo& other) { return other.id == snapshot.id; }));
+  } else {
+    ETCFS_CHECK(transfer(snapshot, 0));
+  }
+  if (ready_.version >= wire::kTakesFinish) ETCFS_CHECK(end_run(std::move(finish)));
   return std::move(report_);
+}
+
+// Whether the copy shows these files already, and both sides can record that.
+Result<bool> Sender::is_unchanged(const meta::SnapshotInfo& snapshot) {
+  if (!base_ || ready_.version < wire::kTakesFinish || site_.features() == 0) return false;
+  const meta::Snapshot &now = snapshot.record, &base = base_->record;
+  if (base.replica->id != ready_.shown || base.replica->generation != now.replica->generation ||
+      base.is_received() || base.numbering != now.numbering ||
+      base.limit.blocks != now.limit.blocks || base.limit.inodes != now.limit.inodes ||
+      base.manifest_bytes != now.manifest_bytes)
+    return false;
+  ETCFS_TRY(const dump::OpenSnapshot* opened, reader_.open(snapshot));
+  ETCFS_CHECK(reader_.check_not_removed());
+  return opened->manifest->table().hash() == base_->manifest->table().hash();
+}
+
+Result<void> Sender::end_run(wire::Finish finish) {
+  ETCFS_TRY(finish.settings, read_settings(reader_.catalog(), site_.volume()));
+  ETCFS_CHECK(channel_.write(FrameKind::kFinish, wire::encode(finish)));
+  ETCFS_CHECK(await_done());
+  if (finish.unchanged_at == 0) return {};
+  return site_.renew({base_->id, base_->record}, finish.unchanged_at);
+}
+
+Result<void> Sender::await_done() {
+  ETCFS_TRY(const wire::Done done, channel_.expect(FrameKind::kDone, wire::decode_done));
+  if (!done.kept.empty()) report_.kept = done.kept;
+  report_.removed.insert(report_.removed.end(), done.removed.begin(), done.removed.end());
+  for (const std::string& warning : done.warnings)
+    report_.warnings.push_back("the destination: " + warning);
+  return {};
 }
 
 // Completes what an interrupted run has left undone.
@@ -100,14 +143,15 @@ Result<SentStream> Sender::send(const meta::SnapshotInfo& snapshot, std::uint64_
                           .generation = mark.generation,
                           .max_blocks = static_cast<std::uint64_t>(record.limit.blocks),
                           .max_inodes = static_cast<std::uint64_t>(record.limit.inodes),
-                          .offset = offset};
+                          .offset = offset,
+                          .used_blocks = static_cast<std::uint64_t>(record.usage.blocks)};
   ETCFS_CHECK(channel_.write(FrameKind::kBegin, wire::encode(begin)));
   const StreamSource source{reader_.device(),
                             base_ ? base_->manifest.get() : nullptr,
                             *opened->manifest,
                             base_ && base_->record.numbering != record.numbering,
                             offset,
-                            ready_.version > 0};
+                            ready_.version >= wire::kTakesSize};
   base_ = opened;
   return send_stream(source, channel_, progress_);
 }
@@ -132,19 +176,40 @@ Result<void> Sender::transfer(const meta::SnapshotInfo& snapshot, std::uint64_t 
   ETCFS_CHECK(reader_.check_not_removed());
   ETCFS_CHECK(channel_.write(FrameKind::kCommit, wire::encode(sent.commit)));
   progress_.show("switching the copy", 0, 0);
-  ETCFS_TRY(const wire::Done done, channel_.expect(FrameKind::kDone, wire::decode_done));
+  ETCFS_CHECK(await_done());
 
+  ready_.shown = snapshot.record.replica->id;
   report_.snapshot = snapshot.record.name;
   report_.changed_inodes += sent.changed_inodes;
   report_.data_bytes += sent.data_bytes;
-  if (!done.kept.empty()) report_.kept = done.kept;
-  report_.removed.insert(report_.removed.end(), done.removed.begin(), done.removed.end());
-  for (const std::string& warning : done.warnings)
-    report_.warnings.push_back("the destination: " + warning);
   reader_.close_all_but_last();
   ETCFS_CHECK(confirm(snapshot));
+  return drop_older(snapshot);
+}
+
+// A promoted volume may have the only copy of the history that it has received. That stays if
+// somebody has asked for one.
+Result<void> Sender::drop_older(const meta::SnapshotInfo& sent) {
+  const auto is_older = [&sent](const meta::SnapshotInfo& other) {
+    return other.record.replica->link == sent.record.replica->link && other.id != sent.id;
+  };
+  Snapshots received;
+  for (const meta::SnapshotInfo& other : site_.snapshots())
+    if (is_older(other) && other.record.is_received()) received.push_back(other);
+  const meta::CopySettings& copy = site_.volume().record.copy;
+  const bool has_history =
+      std::max(copy.min_keep,
+               volume::sender_keep(copy, {}, history_length(received, sent.record.replica->link))) >
+      meta::kDefaultKeep;
+  for (const meta::SnapshotInfo& other : received) {
+    if (!has_history &&
+        other.record.holds.size() == other.record.holds.count(meta::kReplicationHold))
+      report_.removed_here.push_back(other.record.name);
+    if (has_history && other.record.holds.contains(meta::kReplicationHold))
+      ETCFS_CHECK(site_.release(other));
+  }
   return drop([&](const meta::SnapshotInfo& other) {
-    return other.record.replica->link == snapshot.record.replica->link && other.id != snapshot.id;
+    return is_older(other) && !(has_history && other.record.is_received());
   });
 }
 

@@ -15,7 +15,8 @@ struct SendReport {
   std::string base;         // of the first transfer; empty if everything was sent
   std::string kept;         // see Done
   std::uint64_t changed_inodes = 0, data_bytes = 0, resumed_bytes = 0;
-  std::vector<std::string> removed;  // see Done
+  std::vector<std::string> removed;       // see Done
+  std::vector<std::string> removed_here;  // received snapshots of a promoted volume
   std::vector<std::string> warnings;
 };
 
@@ -34,6 +35,10 @@ class Sender {
   Result<meta::SnapshotInfo> take_snapshot(std::uint64_t generation);
   Result<SentStream> send(const meta::SnapshotInfo& snapshot, std::uint64_t offset);
   Result<void> transfer(const meta::SnapshotInfo& snapshot, std::uint64_t offset);
+  Result<bool> is_unchanged(const meta::SnapshotInfo& snapshot);
+  Result<void> end_run(meta::replication::Finish finish);
+  Result<void> await_done();
+  Result<void> drop_older(const meta::SnapshotInfo& sent);
   Result<void> confirm(const meta::SnapshotInfo& snapshot);
   Result<void> drop(const Site::Unwanted& unwanted);
 

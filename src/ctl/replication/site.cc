@@ -3,6 +3,7 @@
 #include <fmt/format.h>
 
 #include <algorithm>
+#include <filesystem>
 
 #include "base/text.h"
 #include "ctl/volumes/inventory.h"
@@ -34,6 +35,27 @@ const meta::SnapshotInfo* shown_snapshot(const Snapshots& snapshots, const meta:
   });
 }
 
+std::size_t history_length(const Snapshots& snapshots, std::uint64_t link) {
+  return static_cast<std::size_t>(std::ranges::count_if(snapshots, [link](const auto& snapshot) {
+    const meta::Snapshot& record = snapshot.record;
+    return record.replica->link == link && record.is_received() &&
+           (record.holds.empty() || record.holds.contains(meta::kReplicationHold));
+  }));
+}
+
+Result<std::pair<MountedDirectory, std::string>> confined_place(const std::string& directory,
+                                                                const std::string& path) {
+  if (path.empty() || path.find('\0') != path.npos) return invalid("the path is not valid");
+  const auto [above, name] = split_name(std::filesystem::path(directory) / path);
+  ETCFS_TRY(const MountedDirectory parent, resolve_directory(above));
+  if (!directory.empty()) {
+    ETCFS_TRY(const MountedDirectory allowed, resolve_directory(directory));
+    if (allowed.ino != parent.ino || allowed.mountpoint != parent.mountpoint)
+      return invalid("it accepts only volumes in " + directory);
+  }
+  return std::pair(parent, name);
+}
+
 std::string timed_name(std::string_view prefix, std::int64_t seconds) {
   std::string time = utc({.sec = seconds});
   std::erase_if(time, [](char c) { return c == '-' || c == ':'; });
@@ -59,6 +81,8 @@ Result<void> Site::select(meta::VolumeInfo volume) {
   ETCFS_TRY(meta::ControlReply reply,
             call({.operation = meta::ControlOperation::kDescribeReplicas, .volume = lineage()}));
   filesystem_ = uuid_text(reply.filesystem);
+  features_ = reply.features;
+  etcd_room_ = reply.etcd_room;
   snapshots_ = std::move(reply.snapshots);
   std::ranges::sort(snapshots_, {}, &meta::SnapshotInfo::id);
   return {};
@@ -74,6 +98,15 @@ Result<meta::SnapshotInfo> Site::add(const meta::ControlRequest& request) {
   return *snapshots_.insert(snapshots_.begin(), reply.snapshots.at(0));
 }
 
+Result<void> Site::renew(const meta::SnapshotInfo& snapshot, std::int64_t taken) {
+  meta::ControlRequest request{.operation = meta::ControlOperation::kEndSending,
+                               .snapshot = snapshot.id,
+                               .replica = snapshot.record.replica};
+  request.replica->taken = taken;
+  ETCFS_CHECK(call(request));
+  return {};
+}
+
 Result<void> Site::release(const meta::SnapshotInfo& snapshot) {
   const auto released = call({.operation = meta::ControlOperation::kReleaseHold,
                               .snapshot = snapshot.id,
@@ -85,9 +118,9 @@ Dropped Site::preview_drop(const Unwanted& unwanted) const {
   Dropped dropped;
   for (const meta::SnapshotInfo& snapshot : snapshots_) {
     if (!unwanted(snapshot)) continue;
-    meta::Holds holds = snapshot.record.holds;
-    holds.erase(meta::kReplicationHold);
-    const auto free = meta::check_not_held(holds, "snapshot " + in_quotes(snapshot.record.name));
+    meta::Snapshot released = snapshot.record;
+    released.holds.erase(meta::kReplicationHold);
+    const auto free = meta::check_not_held(released);
     free ? dropped.names.push_back(snapshot.record.name)
          : dropped.warnings.push_back(free.message());
   }

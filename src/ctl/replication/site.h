@@ -13,6 +13,14 @@ const meta::SnapshotInfo* find_snapshot(const Snapshots& snapshots, std::uint64_
 const meta::SnapshotInfo* newest_snapshot(const Snapshots& snapshots, std::uint64_t link);
 const meta::SnapshotInfo* shown_snapshot(const Snapshots& snapshots, const meta::Volume& copy);
 
+// The received snapshots of a link, without those that stay only because somebody else holds them.
+std::size_t history_length(const Snapshots& snapshots, std::uint64_t link);
+
+// The parent directory and the name of the volume that the other side has asked for. Unless
+// `directory` is empty, the volume must be directly in it.
+Result<std::pair<MountedDirectory, std::string>> confined_place(const std::string& directory,
+                                                                const std::string& path);
+
 // A name with the time, such as "replica-20261130T204716Z".
 std::string timed_name(std::string_view prefix, std::int64_t seconds);
 
@@ -36,11 +44,15 @@ class Site {
   const meta::VolumeInfo& volume() const { return volume_; }
   VolumeId lineage() const { return volume_.record.lineage_of(volume_.id); }
   const Snapshots& snapshots() const { return snapshots_; }
-  std::string address() const;  // for ReplicaMark::peer
+  std::string address() const;                          // for ReplicaMark::peer
+  std::uint64_t features() const { return features_; }  // 0: the daemon is of release 0.3
+  std::optional<std::uint64_t> etcd_room() const { return etcd_room_; }
   const std::string& mountpoint() const { return client_.mountpoint(); }
 
   // Sends a request that creates a snapshot, and adds that to snapshots().
   Result<meta::SnapshotInfo> add(const meta::ControlRequest& request);
+  // Records that the source still had the snapshot's files at this time.
+  Result<void> renew(const meta::SnapshotInfo& snapshot, std::int64_t taken);
   Result<void> release(const meta::SnapshotInfo& snapshot);  // the hold of replication
   // Removes the snapshots that `unwanted` accepts, which sees the newest first.
   using Unwanted = std::function<bool(const meta::SnapshotInfo&)>;
@@ -53,6 +65,8 @@ class Site {
   meta::VolumeInfo volume_;
   Snapshots snapshots_;
   std::string filesystem_;
+  std::uint64_t features_ = 0;
+  std::optional<std::uint64_t> etcd_room_;
 };
 
 }  // namespace etcfs::ctl::replication

@@ -1,10 +1,12 @@
-// etcfsctl volume replicate and volume receive.
+// etcfsctl volume replicate, volume repair and volume receive.
 #include <fmt/format.h>
 #include <unistd.h>
 
-#include <filesystem>
+#include <algorithm>
 
 #include "base/text.h"
+#include "ctl/replication/block_repair.h"
+#include "ctl/replication/block_server.h"
 #include "ctl/replication/receiver.h"
 #include "ctl/replication/sender.h"
 #include "ctl/replication/transport.h"
@@ -14,12 +16,61 @@ namespace etcfs::ctl::replication {
 namespace {
 
 constexpr Nanos kDefaultIdleTimeout = 900s;
-constexpr std::uint64_t kMaxKept = 1000;
 
-struct ReplicateOptions {
-  meta::replication::Open open{.keep = 2};
-  std::string via, command, device;
+struct SessionOptions {
+  Route route;
+  std::string device;
   Nanos idle_timeout = kDefaultIdleTimeout;
+};
+
+// The volume of the first operand, and a pipe to `volume receive`.
+class Session {
+ public:
+  Session(const SessionOptions& options, const Context& context)
+      : options_(options), context_(context) {}
+
+  // Calls `Result<Report> body(site, reader, channel, progress)`. Prints the error, if there is
+  // one.
+  template <class Report, class Body>
+  std::optional<Report> run(const Body& body) {
+    const Result<void> opened = open();
+    Result<Report> report =
+        opened ? body(*site_, reader_, *channel_, progress_) : Result<Report>(opened.failure());
+    progress_.clear();
+    const std::string ending = transport_.close();
+    if (report) return std::move(*report);
+    if (report.error() == Reason::kShutdown && !ending.empty())
+      context_.fail(fmt::format("{}; its command {}", report.message(), ending));
+    else
+      reader_.report(report.failure());
+    return std::nullopt;
+  }
+  std::uint64_t bytes_written() const { return channel_->bytes_written(); }
+
+ private:
+  Result<void> open() {
+    ETCFS_TRY(const MountedVolume found, resolve_volume(context_.common.operands[0]));
+    ETCFS_CHECK(site_.emplace(found.mountpoint, progress_).select(found.volume));
+    ETCFS_CHECK(reader_.open_device(options_.device));
+    ETCFS_CHECK(transport_.start(options_.route));
+    channel_.emplace(transport_.input(), transport_.output(), "the destination",
+                     options_.idle_timeout);
+    return {};
+  }
+
+  const SessionOptions& options_;
+  const Context& context_;
+  Progress progress_{context_.err};
+  std::optional<Site> site_;
+  dump::SnapshotReader reader_{context_};
+  Transport transport_;
+  std::optional<Channel> channel_;
+};
+
+constexpr const char* kTwoRoutes = "pass either --via or --command";
+
+struct ReplicateOptions : SessionOptions {
+  meta::replication::Open open{.keep = meta::kDefaultKeep};
   bool yes = false;
 };
 
@@ -33,12 +84,11 @@ class ReplicateCommand {
       return context_.fail(fmt::format("{} (see etcfsctl volume replicate --help)", problem),
                            kUsage);
     if (!is_confirmed()) return context_.fail("nothing was done");
-    const Result<SendReport> sent = replicate();
-    progress_.clear();
-    const std::string ending = transport_.close();
-    if (!sent && sent.error() == Reason::kShutdown && !ending.empty())
-      return context_.fail(fmt::format("{}; its command {}", sent.message(), ending));
-    if (!sent) return reader_.report(sent.failure());
+    meta::replication::Open open = options_.open;
+    open.destination = context_.common.operands[1];
+    const auto sent =
+        session_.run<SendReport>([&open](auto&... parts) { return Sender(parts...).run(open); });
+    if (!sent) return kFailed;
     report(*sent);
     return 0;
   }
@@ -46,8 +96,8 @@ class ReplicateCommand {
  private:
   const char* usage_problem() const {
     const meta::replication::Open& open = options_.open;
-    if (!options_.via.empty() && !options_.command.empty()) return "pass either --via or --command";
-    if (open.keep == 0 || open.keep > kMaxKept) return "--keep must be between 1 and 1000";
+    if (!options_.route.via.empty() && !options_.route.command.empty()) return kTwoRoutes;
+    if (open.keep == 0 || open.keep > meta::kMaxKeep) return "--keep must be between 1 and 1000";
     if (open.force && !open.reverse) return "--force needs --reverse";
     if (open.discard && !open.reverse && !open.full) return "--discard needs --reverse or --full";
     return nullptr;
@@ -64,26 +114,6 @@ class ReplicateCommand {
         split_name(destination).second);
   }
 
-  std::vector<std::string> receiver_command() const {
-    if (!options_.command.empty()) return {"/bin/sh", "-c", options_.command};
-    if (!options_.via.empty()) return {"/bin/sh", "-c", options_.via + " etcfsctl volume receive"};
-    std::error_code ignored;
-    return {std::filesystem::read_symlink("/proc/self/exe", ignored), "volume", "receive"};
-  }
-
-  Result<SendReport> replicate() {
-    ETCFS_TRY(const MountedVolume found, resolve_volume(path_));
-    Site site(found.mountpoint, progress_);
-    ETCFS_CHECK(site.select(found.volume));
-    ETCFS_CHECK(reader_.open_device(options_.device));
-    ETCFS_CHECK(transport_.start(receiver_command()));
-    channel_.emplace(transport_.input(), transport_.output(), "the destination",
-                     options_.idle_timeout);
-    meta::replication::Open open = options_.open;
-    open.destination = context_.common.operands[1];
-    return Sender(site, reader_, *channel_, progress_).run(open);
-  }
-
   void report(const SendReport& sent) {
     for (const std::string& warning : sent.warnings)
       context_.err << "etcfsctl: warning: " << escape_controls(warning) << '\n';
@@ -93,7 +123,7 @@ class ReplicateCommand {
       sent.base.empty() ? json.null_field("since") : json.field("since", sent.base);
       sent.kept.empty() ? json.null_field("kept_snapshot") : json.field("kept_snapshot", sent.kept);
       json.field("changed_inodes", sent.changed_inodes).field("data_bytes", sent.data_bytes);
-      json.field("sent_bytes", channel_->bytes_written());
+      json.field("sent_bytes", session_.bytes_written());
       json.field("resumed_bytes", sent.resumed_bytes).begin_array("removed_snapshots");
       for (const std::string& name : sent.removed) json.item(name);
       context_.out << json.end().end().text();
@@ -102,23 +132,70 @@ class ReplicateCommand {
     context_.out << fmt::format(
         "replicated {} to {} (changed inodes: {}, sent: {}{})\n", escape_controls(path_),
         escape_controls(context_.common.operands[1]), sent.changed_inodes,
-        human_bytes(channel_->bytes_written()),
+        human_bytes(session_.bytes_written()),
         sent.resumed_bytes == 0 ? "" : ", resumed after " + human_bytes(sent.resumed_bytes));
     if (!sent.kept.empty())
       context_.out << fmt::format("its previous files are in the snapshot {}\n",
                                   escape_controls(sent.kept));
     for (const std::string& name : sent.removed)
       context_.out << "removed the copy's snapshot " << escape_controls(name) << '\n';
+    for (const std::string& name : sent.removed_here)
+      context_.out << "removed the received snapshot " << escape_controls(name) << '\n';
   }
 
   const ReplicateOptions& options_;
   const Context& context_;
   const std::string& path_;
-  Progress progress_{context_.err};
-  dump::SnapshotReader reader_{context_};
-  Transport transport_;
-  std::optional<Channel> channel_;
+  Session session_{options_, context_};
 };
+
+struct RepairOptions : SessionOptions {
+  BlockRepair::Options repair;
+};
+
+void print_repairs(const RepairReport& report, bool dry_run, const Context& context) {
+  if (Json json; context.common.json) {
+    json.begin_object().field("snapshot", report.snapshot).field("read_files", report.read_files);
+    json.field("dry_run", dry_run).begin_array("files");
+    for (const RepairedFile& file : report.files) {
+      json.begin_object().field("path", file.path).field("damaged_blocks", file.damaged_blocks);
+      json.field("repaired_blocks", file.repaired_blocks);
+      (file.problem.empty() ? json.null_field("problem") : json.field("problem", file.problem))
+          .end();
+    }
+    context.out << json.end().end().text();
+    return;
+  }
+  for (const RepairedFile& file : report.files)
+    context.out << fmt::format("{} {} of {} damaged blocks in {}{}\n",
+                               dry_run ? "would repair" : "repaired", file.repaired_blocks,
+                               file.damaged_blocks, in_quotes(file.path),
+                               file.problem.empty() ? "" : "; " + escape_controls(file.problem));
+  context.out << fmt::format(
+      "read {} files of the snapshot {}, of which {} had damage. Later writes are not covered; "
+      "scrub the data to see what remains\n",
+      report.read_files, escape_controls(report.snapshot), report.files.size());
+}
+
+int repair_volume(const RepairOptions& options, const Context& context) {
+  if (!options.route.via.empty() && !options.route.command.empty())
+    return context.fail(fmt::format("{} (see etcfsctl volume repair --help)", kTwoRoutes), kUsage);
+  const auto report = Session(options, context).run<RepairReport>([&](auto&... parts) {
+    return BlockRepair(parts..., options.repair).run(context.common.operands[1]);
+  });
+  if (!report) return kFailed;
+  print_repairs(*report, options.repair.dry_run, context);
+  return std::ranges::all_of(report->files, [](const auto& file) { return file.problem.empty(); })
+             ? 0
+             : kFailed;
+}
+
+Result<void> serve_channel(Channel& channel, const std::string& directory, Progress& progress) {
+  ETCFS_TRY(const Frame first, channel.read());
+  if (first.kind != FrameKind::kOpenForRepair)
+    return Receiver(channel, directory, progress).run(first);
+  return serve_blocks(channel, directory, std::string(first.payload), progress);
+}
 
 int receive(const Common& common, Nanos idle_timeout, std::ostream& err) {
   if (::isatty(STDIN_FILENO) == 1 || ::isatty(STDOUT_FILENO) == 1)
@@ -127,17 +204,42 @@ int receive(const Common& common, Nanos idle_timeout, std::ostream& err) {
   std::ostream nowhere(nullptr);  // the sender shows the progress
   Progress progress(nowhere);
   const Result<void> done =
-      Receiver(channel, common.operands.empty() ? "" : common.operands[0], progress).run();
+      serve_channel(channel, common.operands.empty() ? "" : common.operands[0], progress);
   if (done) return 0;
   if (!channel.is_greeted() || !channel.write(FrameKind::kError, done.message()))
     return fail(err, done.message());
   return kFailed;
 }
 
+// The systemd unit passes "unchanged" unless KEEP is set.
+Option keep_option(meta::replication::Open& open) {
+  Option option = count_option("--keep", open.keep,
+                               "Number of received snapshots that the copy keeps from now on "
+                               "(default: unchanged, at first 2)");
+  option.set = [&open, set = option.set](const std::string& text) {
+    open.keep_given = text != "unchanged";
+    return open.keep_given ? set(text) : Result<void>();
+  };
+  return option;
+}
+
 Option idle_option(Nanos& timeout) {
   return duration_option("--idle-timeout", timeout,
                          "Give up if the other side is silent for so long (default: 900s)", 100ms,
                          86400s);
+}
+
+// Surrounds a verb's own options.
+std::vector<Option> with_session(SessionOptions& session, std::vector<Option> options) {
+  options.insert(options.begin(), {text_option("--via", "COMMAND", session.route.via,
+                                               "Reach the other side's host with this, such as "
+                                               "'ssh backup' (default: it is this host)"),
+                                   text_option("--command", "COMMAND", session.route.command,
+                                               "Instead of --via: a shell command whose input and "
+                                               "output lead to 'etcfsctl volume receive'")});
+  options.push_back(idle_option(session.idle_timeout));
+  options.push_back(dump::device_option(session.device));
+  return options;
 }
 
 }  // namespace
@@ -148,33 +250,40 @@ namespace etcfs::ctl {
 Verb volume_replicate_verb() {
   const auto options = std::make_shared<replication::ReplicateOptions>();
   meta::replication::Open& open = options->open;
-  return {
-      .name = "replicate",
-      .help = "Create or update a read-only copy of a volume, usually on another filesystem",
-      .options = {text_option("--via", "COMMAND", options->via,
-                              "Reach the destination's host with this, such as 'ssh backup' "
-                              "(default: it is this host)"),
-                  text_option("--command", "COMMAND", options->command,
-                              "Instead of --via: a shell command whose input and output lead to "
-                              "'etcfsctl volume receive'"),
-                  count_option("--keep", open.keep,
-                               "Number of received snapshots that the copy keeps (default: 2)"),
-                  flag_option("--reverse", open.reverse,
-                              "Turn the former source of this promoted volume into its copy"),
-                  flag_option("--force", open.force,
-                              "With --reverse: even if the destination was promoted more recently"),
-                  flag_option("--discard", open.discard,
-                              "With --reverse or --full: keep no snapshot of the replaced files"),
-                  flag_option("--yes", options->yes, "Do not ask before --discard"),
-                  flag_option("--full", open.full,
-                              "Send everything, even to the copy of another volume"),
-                  replication::idle_option(options->idle_timeout),
-                  dump::device_option(options->device)},
-      .positionals = {{.name = "PATH", .help = "The volume", .selects_mount = true},
-                      {"DESTINATION", "The path of the copy, on the destination's host"}},
-      .run = [options](const Context& context) {
-        return replication::ReplicateCommand(*options, context).run();
-      }};
+  return {.name = "replicate",
+          .help = "Create or update a read-only copy of a volume, usually on another filesystem",
+          .options = replication::with_session(
+              *options,
+              {replication::keep_option(open),
+               flag_option("--reverse", open.reverse,
+                           "Turn the former source of this promoted volume into its copy"),
+               flag_option("--force", open.force,
+                           "With --reverse: even if the destination was promoted more recently"),
+               flag_option("--discard", open.discard,
+                           "With --reverse or --full: keep no snapshot of the replaced files"),
+               flag_option("--yes", options->yes, "Do not ask before --discard"),
+               flag_option("--full", open.full,
+                           "Send everything, even to the copy of another volume")}),
+          .positionals = {{.name = "PATH", .help = "The volume", .selects_mount = true},
+                          {"DESTINATION", "The path of the copy, on the destination's host"}},
+          .run = [options](const Context& context) {
+            return replication::ReplicateCommand(*options, context).run();
+          }};
+}
+
+Verb volume_repair_verb() {
+  const auto options = std::make_shared<replication::RepairOptions>();
+  return {.name = "repair",
+          .help = "Restore damaged blocks of a volume from its copy, or of a copy from its source",
+          .options = replication::with_session(
+              *options, {flag_option("--all", options->repair.all,
+                                     "Read all files, not only those that the scrubber lists"),
+                         dry_run_option(options->repair.dry_run)}),
+          .positionals = {{.name = "PATH", .help = "The damaged volume", .selects_mount = true},
+                          {"OTHER", "The path of its copy or source, on that one's host"}},
+          .run = [options](const Context& context) {
+            return replication::repair_volume(*options, context);
+          }};
 }
 
 Verb volume_receive_verb() {

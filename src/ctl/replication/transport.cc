@@ -7,6 +7,7 @@
 
 #include <array>
 #include <csignal>
+#include <filesystem>
 
 #include "rt/rt.h"
 
@@ -26,7 +27,12 @@ Result<std::array<block::Fd, 2>> make_pipe() {
 
 }  // namespace
 
-Result<void> Transport::start(std::vector<std::string> arguments) {
+Result<void> Transport::start(const Route& route) {
+  std::error_code ignored;
+  std::vector<std::string> arguments{std::filesystem::read_symlink("/proc/self/exe", ignored),
+                                     "volume", "receive"};
+  if (!route.command.empty()) arguments = {"/bin/sh", "-c", route.command};
+  if (!route.via.empty()) arguments = {"/bin/sh", "-c", route.via + " etcfsctl volume receive"};
   ETCFS_TRY(auto down, make_pipe());
   ETCFS_TRY(auto up, make_pipe());
   std::vector<char*> words;

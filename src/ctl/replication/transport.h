@@ -8,13 +8,18 @@
 
 namespace etcfs::ctl::replication {
 
+// The values of --via and --command. At most one is set.
+struct Route {
+  std::string via, command;
+};
+
 class Transport {
  public:
   Transport() = default;
   Transport(const Transport&) = delete;
   ~Transport() { close(); }
 
-  Result<void> start(std::vector<std::string> arguments);
+  Result<void> start(const Route& route);
   int input() const { return input_.get(); }
   int output() const { return output_.get(); }
 

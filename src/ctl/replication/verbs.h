@@ -6,6 +6,7 @@
 namespace etcfs::ctl {
 
 Verb volume_replicate_verb();
+Verb volume_repair_verb();
 Verb volume_receive_verb();
 Verb volume_promote_verb();
 Verb volume_replicas_verb();

@@ -29,10 +29,8 @@ Result<Integrity> read_integrity(const Context& context) {
   Integrity found;
   for (const auto& pass : {scrub.current, scrub.last, scrub.last_data}) {
     if (!pass) continue;
-    const std::uint64_t others =
-        pass->finding_count - std::min(pass->finding_count, pass->damaged_files);
     found.damaged_files = std::max(found.damaged_files, pass->damaged_files);
-    found.metadata_findings = std::max(found.metadata_findings, others);
+    found.metadata_findings = std::max(found.metadata_findings, pass->metadata_findings());
   }
   if (scrub.last_data) {
     found.verified = WallTime{scrub.last_data->completed_ms / 1000};

@@ -167,8 +167,7 @@ class ChangeCommand {
     const meta::Volume& record = volume.record;
     if (record.replica.copy_of != 0)
       return fail(err_, "the volume is the copy of another; promote it first");
-    if (const auto free = meta::check_not_held(record.holds, "volume " + in_quotes(record.name));
-        !free && arguments_.discard)
+    if (const auto free = meta::check_not_held(record); !free && arguments_.discard)
       return fail(err_, free.message());
     const std::string where = path_of(target.mountpoint, volume);
     if (Json json; common_.json)

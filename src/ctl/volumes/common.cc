@@ -216,6 +216,17 @@ std::vector<Option> limit_options(Limits& limits, const std::string& default_tex
            set_metadata}};
 }
 
+std::vector<Option> copy_options(Limits& limits) {
+  return {{"--min-keep", "N",
+           "A copy keeps so many received snapshots whatever its sender says, or 'none' (default: "
+           "unchanged)",
+           limit_setter(limits.min_keep, parse_typed_count, 1, "an absolute count")},
+          {"--receive-limit", "SIZE",
+           "A copy refuses a volume with more file data, or 'none' (default: unchanged)",
+           limit_setter(limits.receive_blocks, input::parse_size, kBlockBytes,
+                        "an absolute size such as 10G")}};
+}
+
 Option overwrite_option(Limits& limits, const std::string& default_text) {
   return {"--overwrite", "MODE",
           "Where overwritten data goes: 'redirect' to new blocks, or 'in-place', which is faster "
@@ -281,6 +292,15 @@ void warn_about_limits(std::ostream& err, const Limits& limits, const meta::Volu
         human_bytes(non_negative(usage.metadata)), human_bytes(non_negative(limit.metadata)));
 }
 
+std::string copy_settings_text(const meta::CopySettings& copy) {
+  const std::uint32_t kept = std::max(copy.keep, copy.min_keep);
+  std::string text =
+      kept == 0 ? "keeps as many snapshots as it has" : fmt::format("keeps {} snapshots", kept);
+  if (copy.min_keep != 0) text += fmt::format(" (at least {})", copy.min_keep);
+  if (copy.max_blocks != 0) text += " and accepts " + human_bytes(copy.max_blocks << kBlockShift);
+  return text;
+}
+
 std::string size_text(std::int64_t blocks) {
   return human_bytes(non_negative(blocks) * kBlockBytes);
 }
@@ -311,6 +331,12 @@ void add_fields(Json& json, const meta::VolumeInfo& volume) {
   record.origin.v == 0 ? json.null_field("origin") : json.field("origin", record.origin.v);
   json.field("lineage", record.lineage_of(volume.id).v).field("read_only", record.read_only);
   json.field("copy", record.replica.copy_of != 0);
+  const auto unless_zero = [&json](std::string_view name, std::uint64_t value) {
+    value == 0 ? json.null_field(name) : json.field(name, value);
+  };
+  unless_zero("keep", record.copy.keep);
+  unless_zero("min_keep", record.copy.min_keep);
+  unless_zero("receive_limit_bytes", record.copy.max_blocks << kBlockShift);
   json.field("label", record.label).field("removing", volume.removing);
   add_wait(json, volume.waiting_for);
   add_holds(json, record.holds);

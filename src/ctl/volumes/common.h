@@ -81,6 +81,7 @@ struct Limits {
   std::optional<std::uint64_t> max_blocks, max_inodes, max_metadata;
   std::optional<meta::Overwrite> overwrite;
   std::uint32_t cluster_blocks = 0;
+  std::optional<std::uint64_t> min_keep, receive_blocks;  // see meta::CopySettings
   bool size_lacks_unit = false;  // and is so small that this looks like a slip
 };
 Option cluster_option(Limits& limits, const std::string& default_text = "256K");
@@ -88,10 +89,12 @@ Option overwrite_option(Limits& limits, const std::string& default_text = "as se
 // `limits` must live as long as the verb. The defaults appear in the help.
 std::vector<Option> limit_options(Limits& limits, const std::string& default_text,
                                   const std::string& metadata_default = "auto");
+std::vector<Option> copy_options(Limits& limits);  // --min-keep and --receive-limit
 void warn_about_units(std::ostream& err, const Limits& limits);
 // Warns of that, and if the volume exceeds a limit or has not got one of the requested `limits`.
 void warn_about_limits(std::ostream& err, const Limits& limits, const meta::VolumeInfo& volume);
 
+std::string copy_settings_text(const meta::CopySettings& copy);
 std::string size_text(std::int64_t blocks);
 std::uint64_t cluster_bytes(const meta::VolumeInfo& volume);  // 0 if none are in effect
 std::string metadata_text(const meta::VolumeInfo& volume);    // the usage, and the limit if any

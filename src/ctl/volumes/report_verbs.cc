@@ -173,6 +173,7 @@ std::string details_as_text(const VolumeDetails& details) {
   line("origin", details.origin);
   line("holds", fmt::format("{}", fmt::join(record.holds, ", ")));
   line("schedule", schedule_text(record.schedule));
+  if (record.replica.copy_of != 0) line("copy", copy_settings_text(record.copy));
   line("snapshots", details.snapshots.empty()
                         ? ""
                         : fmt::format("{}; the newest is {}", details.snapshots.size(),

@@ -3,16 +3,18 @@
 #include <fmt/format.h>
 
 #include <algorithm>
+#include <ctime>
 
 #include "base/text.h"
 #include "ctl/volumes/inventory.h"
+#include "volume/schedule_rules.h"
 
 namespace etcfs::ctl {
 namespace {
 
 struct ScheduleOptions {
   std::optional<std::uint32_t> hourly, daily, weekly;
-  bool off = false;
+  bool off = false, dry_run = false;
 };
 
 Option period_option(const std::string& name, const std::string& periods,
@@ -89,8 +91,32 @@ int show_schedules(const Common& common, std::ostream& out, std::ostream& err) {
   return 0;
 }
 
-void report_schedule(const std::string& mountpoint, const meta::ControlReply& reply, bool as_json,
-                     std::ostream& out) {
+// What the daemon would reply.
+std::optional<meta::ControlReply> preview_schedule(volume::Client& client, meta::VolumeInfo info,
+                                                   const meta::ControlRequest& request,
+                                                   std::ostream& err) {
+  const auto snapshots = list_snapshots(client, err, {.volume = info.id, .live_only = true});
+  if (!snapshots) return std::nullopt;
+  volume::change_schedule(info.record, request);
+  meta::ControlReply reply{.volumes = {info}};
+  if (info.record.replica.copy_of != 0) return reply;
+  volume::ScheduledSnapshots taken;
+  for (const meta::SnapshotInfo& snapshot : *snapshots)
+    if (snapshot.record.scheduled_hour != 0) taken[snapshot.id] = snapshot.record.scheduled_hour;
+  const auto hour = static_cast<std::uint64_t>(std::time(nullptr) / 3600);
+  if (volume::is_snapshot_due(info.record.schedule, taken, hour)) {
+    taken[SnapshotId{}] = hour;  // the numbers descend
+    reply.snapshots.push_back({.record = {.name = volume::scheduled_name(hour)}});
+  }
+  const std::vector<SnapshotId> expired = volume::expired_snapshots(info.record.schedule, taken);
+  for (const meta::SnapshotInfo& snapshot : *snapshots)
+    if (snapshot.record.holds.empty() && std::ranges::count(expired, snapshot.id) > 0)
+      reply.snapshots.emplace_back(snapshot).record.removed = true;
+  return reply;
+}
+
+void report_schedule(const std::string& mountpoint, const meta::ControlReply& reply, bool dry_run,
+                     bool as_json, std::ostream& out) {
   const meta::VolumeInfo& volume = reply.volumes.at(0);
   const std::string path = path_of(mountpoint, volume);
   if (as_json) {
@@ -103,18 +129,21 @@ void report_schedule(const std::string& mountpoint, const meta::ControlReply& re
       json.end();
     }
     reply.message.empty() ? json.null_field("problem") : json.field("problem", reply.message);
-    out << json.end().text();
+    out << json.field("dry_run", dry_run).end().text();
     return;
   }
   const std::string name = escape_controls(path.empty() ? volume.record.name : path);
   if (volume.record.schedule.active())
-    out << fmt::format("volume {} keeps {} snapshots\n", name,
+    out << fmt::format("volume {} {} {} snapshots\n", name, dry_run ? "would keep" : "keeps",
                        schedule_text(volume.record.schedule));
   else
-    out << fmt::format("volume {} has no schedule; its snapshots stay\n", name);
-  for (const meta::SnapshotInfo& snapshot : reply.snapshots)
-    out << (snapshot.record.removed ? "removed" : "created") << " snapshot "
+    out << fmt::format("volume {} {} no schedule; its snapshots stay\n", name,
+                       dry_run ? "would have" : "has");
+  for (const meta::SnapshotInfo& snapshot : reply.snapshots) {
+    const std::string action = snapshot.record.removed ? "remove" : "create";
+    out << (dry_run ? "would " + action : action + 'd') << " snapshot "
         << escape_controls(snapshot.record.name) << '\n';
+  }
 }
 
 int run_schedule(ScheduleOptions options, const Common& common, std::ostream& out,
@@ -125,19 +154,20 @@ int run_schedule(ScheduleOptions options, const Common& common, std::ostream& ou
     fail(err, "pass either counts or --off (see etcfsctl snapshot schedule --help)");
     return kUsage;
   }
-  if (options.off) options = {0, 0, 0};
+  if (options.off) options.hourly = options.daily = options.weekly = 0;
   const auto found = resolve_volume(common.operands[0]);
   if (!found) return fail(err, found.message());
   volume::Client client(found->mountpoint);
-  const auto reply = send(client,
-                          {.operation = meta::ControlOperation::kSetSchedule,
-                           .volume = found->volume.id,
-                           .hourly = options.hourly,
-                           .daily = options.daily,
-                           .weekly = options.weekly},
-                          err);
-  if (reply.error != 0) return kFailed;
-  report_schedule(found->mountpoint, reply, common.json, out);
+  const meta::ControlRequest request{.operation = meta::ControlOperation::kSetSchedule,
+                                     .volume = found->volume.id,
+                                     .hourly = options.hourly,
+                                     .daily = options.daily,
+                                     .weekly = options.weekly};
+  const std::optional<meta::ControlReply> reply =
+      options.dry_run ? preview_schedule(client, found->volume, request, err)
+                      : std::optional(send(client, request, err));
+  if (!reply || reply->error != 0) return kFailed;
+  report_schedule(found->mountpoint, *reply, options.dry_run, common.json, out);
   return 0;
 }
 
@@ -159,7 +189,8 @@ Verb snapshot_schedule_verb() {
       .options = {period_option("hourly", "hours", options->hourly),
                   period_option("daily", "days", options->daily),
                   period_option("weekly", "weeks", options->weekly),
-                  flag_option("--off", options->off, "End the schedule; its snapshots stay")},
+                  flag_option("--off", options->off, "End the schedule; its snapshots stay"),
+                  dry_run_option(options->dry_run)},
       .positionals = {{"VOLUME_PATH", "The volume; or the mount point, to show all schedules"}},
       .run_without_etcd = [options](const Common& common, std::ostream& out, std::ostream& err) {
         return run_schedule(*options, common, out, err);

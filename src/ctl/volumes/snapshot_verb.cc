@@ -190,8 +190,7 @@ int report_dry_removal(const Selection& selection, const std::string& path, bool
                        std::ostream& out, std::ostream& err) {
   const meta::SnapshotInfo& snapshot = selection.snapshots.front();
   const std::string& name = snapshot.record.name;
-  if (const auto free = meta::check_not_held(snapshot.record.holds, "snapshot " + in_quotes(name));
-      !free)
+  if (const auto free = meta::check_not_held(snapshot.record); !free)
     return fail(err, free.message());
   volume::Client client(selection.mountpoint);
   const auto sized = list_snapshots(client, err, {.snapshot = snapshot.id, .with_space = true});

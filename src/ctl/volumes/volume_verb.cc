@@ -83,6 +83,13 @@ class VolumeCommand {
   int set() {
     const bool has_modes = arguments_.limits.overwrite || arguments_.limits.cluster_blocks != 0 ||
                            arguments_.read_only || arguments_.read_write;
+    if (arguments_.limits.min_keep || arguments_.limits.receive_blocks) {
+      if (!has_modes && !has_limits()) return set_copy();
+      fail(err_,
+           "pass --min-keep and --receive-limit without other settings (see etcfsctl volume set "
+           "--help)");
+      return kUsage;
+    }
     if (!has_modes && !has_limits()) {
       fail(err_,
            "a limit, --cluster-size, --read-only, --read-write or --overwrite is required (see "
@@ -146,9 +153,8 @@ class VolumeCommand {
   // The daemon checks this too, but only after the question.
   Result<void> check_holds(const meta::VolumeInfo& volume,
                            const std::vector<meta::SnapshotInfo>& snapshots) const {
-    ETCFS_CHECK(meta::check_not_held(volume.record.holds, "volume " + in_quotes(name())));
-    for (const meta::SnapshotInfo& it : snapshots)
-      ETCFS_CHECK(meta::check_not_held(it.record.holds, "snapshot " + in_quotes(it.record.name)));
+    ETCFS_CHECK(meta::check_not_held(volume.record));
+    for (const meta::SnapshotInfo& it : snapshots) ETCFS_CHECK(meta::check_not_held(it.record));
     return {};
   }
 
@@ -177,6 +183,27 @@ class VolumeCommand {
     if (!volumes->empty() && !volumes->front().removing) return volumes->front().record.parent;
     fail(err_, "the snapshot's volume has been removed: pass --parent");
     return std::nullopt;
+  }
+
+  int set_copy() {
+    const auto found = find();
+    if (!found) return kFailed;
+    meta::ControlRequest request{.operation = Operation::kSetCopy,
+                                 .volume = found->volume.id,
+                                 .max_blocks = arguments_.limits.receive_blocks};
+    if (const auto count = arguments_.limits.min_keep)
+      request.min_keep = static_cast<std::uint32_t>(std::min<std::uint64_t>(*count, UINT32_MAX));
+    volume::Client client(found->mountpoint);
+    const auto reply = send(client, request, err_);
+    if (reply.error != 0) return kFailed;
+    const meta::VolumeInfo& volume = reply.volumes.at(0);
+    const std::string where = path_of(found->mountpoint, volume);
+    if (Json json; common_.json)
+      out_ << describe(json.begin_object(), where, volume).end().text();
+    else
+      out_ << fmt::format("the copy {} {}\n", escape_controls(where),
+                          copy_settings_text(volume.record.copy));
+    return 0;
   }
 
   bool has_limits() const {
@@ -330,6 +357,7 @@ Verb set_verb() {
        flag_option("--read-write", arguments->read_write, "Accept changes again"),
        overwrite_option(arguments->limits, "unchanged"),
        cluster_option(arguments->limits, "unchanged, or 256K with --overwrite in-place")});
+  for (Option& option : copy_options(arguments->limits)) options.push_back(std::move(option));
   return with_method({.name = "set",
                       .help = "Change the limits and modes of a volume",
                       .options = std::move(options),
@@ -388,7 +416,7 @@ Verb volume_verb() {
   verb.sub_verbs.push_back(volume_dump_verb());
   verb.sub_verbs.push_back(volume_restore_verb());
   for (const auto make : {volume_replicate_verb, volume_receive_verb, volume_replicas_verb,
-                          volume_promote_verb, volume_unreplicate_verb})
+                          volume_promote_verb, volume_repair_verb, volume_unreplicate_verb})
     verb.sub_verbs.push_back(make());
   return verb;
 }

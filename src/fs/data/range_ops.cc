@@ -69,29 +69,35 @@ Result<void> RangeOps::fallocate(const Caller& caller, Ino ino, Handle handle, i
 
 // Copies in pieces through the ordinary read and write paths, so that it never holds one file while
 // it waits for the other. Holes are preserved.
-Result<std::uint64_t> RangeOps::copy_range(const Caller& caller, const CopyRange& asked) {
+Result<std::uint64_t> RangeOps::copy_range(const Caller& caller, const CopyRange& asked,
+                                           Tree* snapshots) {
   Caller unrecorded = caller;  // a replay repeats an unfinished copy
   unrecorded.request = 0;
   ETCFS_CHECK(d_.opens.check_change(asked.to, asked.to_handle));
   const std::uint64_t length = std::min(asked.length, kMaxLength);
   std::uint64_t done = 0, copied = 0;
+  const auto seek = [&](std::uint64_t offset, SeekWhat what) {
+    return snapshots ? snapshots->lseek(asked.from, offset, what) : lseek(asked.from, offset, what);
+  };
   const auto piece = [&]() -> Result<std::uint64_t> {
     const std::uint64_t from = asked.from_offset + done, to = asked.to_offset + done;
-    ETCFS_TRY(const AttrReply attr, d_.attribute_ops.getattr(asked.from));
+    ETCFS_TRY(const AttrReply attr,
+              snapshots ? snapshots->getattr(asked.from) : d_.attribute_ops.getattr(asked.from));
     // The kernel does not receive these attributes, so a slow copy has nothing to revoke.
     if (auto* request = RequestContext::current()) request->clear_timeouts();
     if (from >= attr.attr.size) return std::uint64_t{0};
     std::uint64_t n = std::min(length - done, attr.attr.size - from);
-    const auto data = lseek(asked.from, from, SeekWhat::kData);
+    const auto data = seek(from, SeekWhat::kData);
     if (!data && data.error() != Reason::kNoSuchOffset) return data.error();
     if (!data || *data > from) {
       if (data) n = std::min(n, *data - from);
       ETCFS_CHECK(change_range(unrecorded, asked.to, {Allocation::What::kPunch, to, n, false}));
       return n;
     }
-    ETCFS_TRY(const std::uint64_t hole, lseek(asked.from, from, SeekWhat::kHole));
+    ETCFS_TRY(const std::uint64_t hole, seek(from, SeekWhat::kHole));
     n = std::min({n, hole - from, kPieceBytes});
-    ETCFS_TRY(const ReadReply reply, d_.read_op.read(asked.from, 0, from, n, true));
+    ETCFS_TRY(const ReadReply reply, snapshots ? snapshots->read(asked.from, 0, from, n, true)
+                                               : d_.read_op.read(asked.from, 0, from, n, true));
     std::vector<std::byte> bytes;
     bytes.reserve(n);
     for (const auto& part : reply.pieces) bytes.insert(bytes.end(), part.begin(), part.end());

@@ -10,6 +10,7 @@
 #include "fs/data/syncer.h"
 #include "fs/data/write_op.h"
 #include "fs/kernel/coherence.h"
+#include "fs/tree.h"
 
 namespace etcfs::fs {
 
@@ -32,7 +33,9 @@ class RangeOps {
   Result<std::uint64_t> lseek(Ino ino, std::uint64_t offset, SeekWhat what);
   Result<void> fallocate(const Caller& caller, Ino ino, Handle handle, int mode,
                          std::uint64_t offset, std::uint64_t length);
-  Result<std::uint64_t> copy_range(const Caller& caller, const CopyRange& asked);
+  // `snapshots` has the source, or is null if that is a live file.
+  Result<std::uint64_t> copy_range(const Caller& caller, const CopyRange& asked,
+                                   Tree* snapshots = nullptr);
 
  private:
   Result<void> change_range(const Caller& caller, Ino ino, const Allocation& asked);

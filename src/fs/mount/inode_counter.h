@@ -13,9 +13,6 @@
 
 namespace etcfs::fs {
 
-// What a small file with its directory entry takes in etcd's database, rounded up.
-inline constexpr std::uint64_t kEtcdBytesPerInode = 512;
-
 class InodeCounter {
  public:
   InodeCounter(meta::Kv& kv, const meta::Keys& keys, meta::CommitStream& stream);

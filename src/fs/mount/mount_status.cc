@@ -6,6 +6,7 @@
 #include "base/text.h"
 #include "fs/file/attributes.h"
 #include "fs/permissions/permissions.h"
+#include "meta/schema/usage.h"
 #include "meta/schema/xattrs.h"
 
 namespace etcfs::fs {
@@ -93,7 +94,7 @@ std::map<Ino, EndedEpoch::Place> MountStatus::places_of(const std::vector<Ino>& 
 }
 
 std::uint64_t MountStatus::estimated_inodes() const {
-  return d_.etcd ? d_.etcd->used_bytes() / kEtcdBytesPerInode : 0;
+  return d_.etcd ? d_.etcd->used_bytes() / meta::kEtcdBytesPerInode : 0;
 }
 
 StatFs MountStatus::usage_of(const block::SpaceTotals& totals) const {
@@ -101,7 +102,7 @@ StatFs MountStatus::usage_of(const block::SpaceTotals& totals) const {
   s.blocks = totals.total_blocks;
   s.free_blocks = totals.free_blocks;
   s.available_blocks = totals.available_blocks;
-  s.free_files = d_.etcd ? d_.etcd->available_bytes() / kEtcdBytesPerInode : 0;
+  s.free_files = d_.etcd ? d_.etcd->available_bytes() / meta::kEtcdBytesPerInode : 0;
   s.files = d_.inode_counter.last().value_or(estimated_inodes()) + s.free_files;
   return s;
 }

@@ -10,6 +10,10 @@ constexpr unsigned kPositionBits = 25;
 constexpr std::uint64_t kPositionMask = (std::uint64_t{1} << kPositionBits) - 1;
 constexpr std::uint64_t kAfterDots = 2;
 
+bool is_unreadable(Reason reason) {
+  return reason == Reason::kCorrupt || reason == Reason::kIo || reason == Reason::kMedia;
+}
+
 }  // namespace
 
 bool CopyTree::may_be_copy(Ino ino) const {
@@ -90,7 +94,10 @@ Result<Ino> CopyTree::content_of(Ino ino) {
 
 Result<AttrReply> CopyTree::getattr(Ino root) {
   ETCFS_TRY(const Ino content, content_of(root));
-  ETCFS_TRY(AttrReply reply, (content == root ? d_.live : d_.snapshots).getattr(content));
+  Result<AttrReply> found = (content == root ? d_.live : d_.snapshots).getattr(content);
+  // The other snapshots and the commands need a root, even if the shown manifest is damaged.
+  if (!found && content != root && is_unreadable(found.error())) found = d_.live.getattr(root);
+  ETCFS_TRY(AttrReply reply, std::move(found));
   if (content == root && !may_be_copy(root)) return reply;
   reply.attr.ino = root;
   volumes_.at(root.family()).attr = reply.attr;

@@ -19,6 +19,7 @@ Result<bool> DerivedManifest::open(const meta::Volume& volume) {
     return true;
   }
   ETCFS_CHECK(check_unchanged(volume));
+  if (volume.replica.copy_of != 0) settings_ = volume.copy;
   limit_ = {static_cast<std::int64_t>(request_.max_blocks.value_or(0)),
             static_cast<std::int64_t>(request_.max_inodes.value_or(0))};
   if (request_.snapshot != SnapshotId{}) {
@@ -108,13 +109,19 @@ Result<block::BlockSet> DerivedManifest::write(volume::ManifestWriter& out,
   };
   ETCFS_TRY(const auto stored, catalog_.get(catalog_.tree_keys().super(), at_));
   ETCFS_TRY(const meta::Super super, meta::decode_super(stored ? stored->value : ""));
+  const block::ExtentReader reader(device_);
+  volume::SumSeparator sums(reader);
   auto applied = volume::apply_changes(
-      {base_.get(), changes_.get(), data_, on_progress, super.incompatible_features}, out);
+      {base_.get(), changes_.get(), data_, on_progress, super.incompatible_features, &sums}, out);
   for (rt::Pacer pacer; !data_.empty(); pacer.step()) data_.pop_back();
   if (!applied && applied.error() == Reason::kCorrupt)
     return invalid("the resulting files are inconsistent (" + applied.message() +
                    "); run etcfsctl check on both sides");
+  if (!applied && applied.error() == Reason::kChecksum)
+    return invalid("the staged changes are damaged: " + applied.message());
   if (!applied) return applied.failure();
+  ETCFS_CHECK(
+      volume::check_receive_limit(settings_, static_cast<std::uint64_t>(applied->usage.blocks)));
   snapshot.usage = applied->usage;
   snapshot.limit = limit_;
   snapshot.numbering = numbering_;

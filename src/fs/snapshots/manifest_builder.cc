@@ -1,7 +1,6 @@
 #include "fs/snapshots/manifest_builder.h"
 
 #include <algorithm>
-#include <cstring>
 #include <unordered_set>
 
 #include "base/text.h"
@@ -19,73 +18,8 @@ using meta::DeviceRange;
 using meta::KeyValue;
 using volume::FamilyRange;
 
-constexpr std::size_t kWriteBytes = kMiB;
-// Each range changes up to six keys of the free map, and a part is one step.
-constexpr std::size_t kRangesPerPart = 3;
 constexpr std::size_t kTokenBytes = 32;
 constexpr std::uint64_t kManifestRecordsPerReport = 512;
-
-// Appends bytes to the blocks that the snapshot's snapmap/ keys own.
-class BlockAppender {
- public:
-  BlockAppender(const ManifestServices& services, SnapshotId id, bool use_reserve)
-      : s_(services), id_(id), use_reserve_(use_reserve) {}
-
-  Result<void> append(std::string_view bytes) {
-    pending_ += bytes;
-    while (pending_.size() >= kWriteBytes) ETCFS_CHECK(write(kWriteBytes));
-    return {};
-  }
-
-  Result<void> finish() {
-    pending_.resize(blocks_of(pending_.size()) << kBlockShift);
-    if (!pending_.empty()) ETCFS_CHECK(write(pending_.size()));
-    return s_.stream.sync();
-  }
-
- private:
-  Result<void> write(std::size_t bytes) {
-    block::Buffer buffer = block::Buffer::scratch(bytes);
-    std::memcpy(buffer.data(), pending_.data(), bytes);
-    pending_.erase(0, bytes);
-    const std::uint64_t blocks = bytes >> kBlockShift;
-    const std::uint64_t headroom = use_reserve_ ? 0 : s_.space.overwrite_reserve();
-    ETCFS_CHECK(s_.space.reserve(blocks + headroom));
-    s_.space.unreserve(headroom);
-    const std::vector<DeviceRange> ranges = s_.space.allocate(blocks, next_block_);
-    next_block_ = ranges.back().end();
-    if (const Result<void> written = write_durably(ranges, buffer.span()); !written) {
-      s_.space.abandon(ranges);
-      return written;
-    }
-    for (std::span rest(ranges); !rest.empty();) {
-      const auto part = rest.first(std::min(rest.size(), kRangesPerPart));
-      rest = rest.subspan(part.size());
-      meta::Step step;
-      step.put(s_.catalog.keys().manifest_part(id_, parts_++),
-               meta::encode_freed({part.begin(), part.end()}));
-      s_.space.publish(step, part);
-      s_.stream.append(std::move(step));
-    }
-    return {};
-  }
-
-  Result<void> write_durably(std::span<const DeviceRange> ranges,
-                             std::span<const std::byte> bytes) {
-    for (const DeviceRange range : ranges) {
-      const std::span<const std::byte> piece = bytes.first(range.blocks << kBlockShift);
-      ETCFS_CHECK(s_.device.write(range.block, {&piece, 1}, {.durable = true}));
-      bytes = bytes.subspan(piece.size());
-    }
-    return {};
-  }
-
-  const ManifestServices& s_;
-  const SnapshotId id_;
-  const bool use_reserve_;
-  std::string pending_;
-  std::uint64_t parts_ = 0, next_block_ = 0;
-};
 
 class Builder {
  public:
@@ -97,7 +31,7 @@ class Builder {
         snapshot_(snapshot),
         task_(task),
         derived_(catalog_, services.source, request, at),
-        blocks_(services, id, request.use_reserve),
+        blocks_(services, id, {.use_reserve = request.use_reserve}),
         manifest_([this](std::string_view bytes) { return blocks_.append(bytes); }) {}
 
   Result<block::BlockSet> build() {
@@ -254,7 +188,7 @@ class Builder {
   meta::Snapshot& snapshot_;
   Task& task_;
   DerivedManifest derived_;
-  BlockAppender blocks_;
+  ManifestAppender blocks_;
   volume::ManifestWriter manifest_;
   std::vector<FamilyRange> families_;
   std::unordered_set<VolumeId> reclaimed_;
@@ -271,7 +205,11 @@ class Builder {
 Result<block::BlockSet> build_manifest(const ManifestServices& services, SnapshotId id, Revision at,
                                        meta::Snapshot& snapshot,
                                        const meta::ControlRequest& request, Task& task) {
-  return Builder(services, id, at, snapshot, request, task).build();
+  ETCFS_TRY(block::BlockSet pinned, Builder(services, id, at, snapshot, request, task).build());
+  const auto report = [&task] { return task.report("writing the second manifest"); };
+  const Result<void> copied = add_manifest_copy(services, id, snapshot, report);
+  if (!copied && copied.error() != Reason::kNoSpace) return copied.failure();
+  return pinned;
 }
 
 }  // namespace etcfs::fs

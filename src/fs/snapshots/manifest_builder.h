@@ -2,20 +2,11 @@
 #pragma once
 
 #include "block/block_set.h"
-#include "block/space.h"
 #include "fs/jobs/task.h"
+#include "fs/snapshots/manifest_appender.h"
 #include "meta/schema/control.h"
-#include "volume/catalog.h"
 
 namespace etcfs::fs {
-
-struct ManifestServices {
-  const volume::Catalog& catalog;
-  meta::CommitStream& stream;
-  block::Space& space;
-  block::GuardedDevice& device;
-  block::Device& source;  // the same, for reading manifests
-};
 
 // Completes `snapshot`, of which the volume must be set, and returns the blocks to pin. The
 // snapmap/ keys have committed on success; after a failure the release job frees them. Blocks.

@@ -29,7 +29,7 @@ void SnapshotFollower::run() {
            (awaited_access_ && d_.access.applied() >= *awaited_access_);
   };
   while (d_.reader.may_wait() && follow()) {
-    if (std::exchange(awaits_rejoin_, false))
+    if (std::exchange(postponed_, false))
       d_.lifecycle.wait_for_work(kRetryPause, has_work);
     else
       d_.lifecycle.wait_for_work(has_work);
@@ -76,14 +76,16 @@ Result<void> SnapshotFollower::follow() {
   ETCFS_CHECK(follow_pins(jobs, creation));
   if (creation && ready) d_.space.withhold_frees(creation->record.reading);
   if (!ready || awaited_access_ || newest <= d_.board.acknowledged()) return {};
+  postponed_ = d_.repairer.delays_release();
+  if (postponed_) return {};
   const auto drops_borrowed = [this](const StoredJob& job) {
     return job.kind == JobKind::kRelease && job.record.partial &&
            job.modified > d_.board.acknowledged();
   };
   if (std::ranges::any_of(jobs, drops_borrowed)) {
     // A file that adopts blocks now would lose the writes that this node has yet to repeat.
-    awaits_rejoin_ = d_.space.restoring() && !d_.space.resuming();
-    if (awaits_rejoin_) return {};
+    postponed_ = d_.space.restoring() && !d_.space.resuming();
+    if (postponed_) return {};
     // A read may still use borrowed blocks that its file has lost meanwhile.
     ETCFS_CHECK(d_.space.await_earlier_io());
   }

@@ -6,7 +6,7 @@
 #include "fs/jobs/access_follower.h"
 #include "fs/jobs/job_board.h"
 #include "fs/request/forced_sync.h"
-#include "fs/snapshots/snapshot_views.h"
+#include "fs/snapshots/snapshot_repairer.h"
 
 namespace etcfs::fs {
 
@@ -22,6 +22,7 @@ class SnapshotFollower {
     Syncer& syncer;
     JobBoard& board;
     SnapshotViews& views;
+    const SnapshotRepairer& repairer;
     const AccessFollower& access;
     QuotaLedger& quota;
   };
@@ -45,7 +46,7 @@ class SnapshotFollower {
   Revision seen_, reloaded_;                // revisions of the board
   std::optional<SnapshotId> unfinished_;    // its creation has stopped writes in place
   std::optional<Revision> awaited_access_;  // that AccessFollower has yet to apply
-  bool freeze_ended_ = false, awaits_rejoin_ = false;
+  bool freeze_ended_ = false, postponed_ = false;
 };
 
 }  // namespace etcfs::fs

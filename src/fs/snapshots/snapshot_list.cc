@@ -162,8 +162,9 @@ Result<std::vector<meta::SnapshotInfo>> list_snapshots(const volume::Catalog& ca
   std::vector<meta::SnapshotInfo> list;
   for (auto it = snapshots.rbegin(); it != snapshots.rend(); ++it) {
     meta::SnapshotInfo& info = list.emplace_back(std::move(it->second));
-    if (request.with_space && info.record.manifest_bytes > 0)
-      info.exclusive_blocks += volume::kTokenBlocks + blocks_of(info.record.manifest_bytes);
+    if (!request.with_space || info.record.manifest_bytes == 0) continue;
+    ETCFS_TRY(const auto manifest, catalog.manifest_blocks(info.id, at));
+    info.exclusive_blocks += volume::block_count(manifest);
   }
   return list;
 }

@@ -41,8 +41,7 @@ Result<void> check_not_rolling_back(const volume::Catalog& catalog, const JobBoa
 // Every removal passes here, and the compare covers the check of the holds.
 Result<meta::Txn> SnapshotRemover::removal(SnapshotId id,
                                            volume::Stored<meta::Snapshot> snapshot) const {
-  ETCFS_CHECK(
-      meta::check_not_held(snapshot.record.holds, "snapshot " + in_quotes(snapshot.record.name)));
+  ETCFS_CHECK(meta::check_not_held(snapshot.record));
   snapshot.record.removed = true;
   return meta::Txn{
       .compares = {unchanged(keys_.snapshot(id), snapshot.modified)},

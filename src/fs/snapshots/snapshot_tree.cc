@@ -35,6 +35,19 @@ Nanos attr_timeout_of(const meta::Inode& rec) {
   return S_ISREG(rec.mode) || S_ISDIR(rec.mode) ? Nanos{0} : kTimeout;
 }
 
+// NFS and SMB clients cache a listing until its time differs. No record has the time of a removal,
+// so the seconds are those of the newest snapshot, and the nanoseconds a hash of all numbers.
+Result<WallTime> time_of_listing(const volume::Catalog& catalog, VolumeId lineage, WallTime empty) {
+  ETCFS_TRY(const std::vector<SnapshotId> ids, catalog.live_snapshots(lineage));
+  if (ids.empty()) return empty;
+  const auto newest = catalog.snapshot(std::ranges::min(ids));
+  WallTime time{newest ? newest->record.created : empty.sec};
+  std::uint64_t hash = 0;
+  for (const SnapshotId id : ids) hash = (hash * 1'000'003 + id.v) % 999'999'937;
+  time.nsec = static_cast<decltype(time.nsec)>(hash);
+  return time;
+}
+
 // Like map_at(). May block.
 Result<MapRun> load_run(volume::ExtentCursor& extents, std::uint64_t block, std::uint64_t end) {
   ETCFS_TRY(const meta::Extent* next, extents.find(block));
@@ -90,15 +103,16 @@ Result<std::shared_ptr<const meta::Inode>> SnapshotTree::record(Ino ino) {
   const auto volume = d_.catalog.volume(volume_of(ino));
   if (!volume) return volume.error() == Reason::kNotFound ? Reason::kStale : volume.error();
   const WallTime created{volume->record.created};
+  const VolumeId lineage = volume->record.lineage_of(volume_of(ino));
+  ETCFS_TRY(const WallTime changed, time_of_listing(d_.catalog, lineage, created));
   // A link count of 1 tells find(1) that the number of subdirectories is unknown.
   const meta::Inode index{.mode = S_IFDIR | 0555,
                           .nlink = 1,
                           .atime = created,
-                          .mtime = created,
-                          .ctime = created,
+                          .mtime = changed,
+                          .ctime = changed,
                           .btime = created};
-  last_index_ = {ino, std::make_shared<const meta::Inode>(index), rt::now() + kTimeout,
-                 volume->record.lineage_of(volume_of(ino))};
+  last_index_ = {ino, std::make_shared<const meta::Inode>(index), rt::now() + kTimeout, lineage};
   return last_index_.record;
 }
 

@@ -85,10 +85,8 @@ Result<ViewRef> SnapshotViews::load(Family family) const {
   const std::uint64_t rank = key->snapshot.v - family.v;
   if (record.removed || rank >= record.numbers()) return Reason::kStale;
   const Family top{key->snapshot.v - (rank < record.families ? 0 : record.families)};
-  ETCFS_TRY(auto blocks, d_.catalog.manifest_blocks(key->snapshot, found.revision));
-  ETCFS_TRY(auto manifest,
-            volume::Manifest::open(volume::manifest_source(d_.device, std::move(blocks)),
-                                   record.manifest_bytes));
+  ETCFS_TRY(const auto blocks, d_.catalog.manifest_blocks(key->snapshot, found.revision));
+  ETCFS_TRY(auto manifest, volume::open_stored(d_.device, blocks, record.manifest_bytes));
   if (manifest->families().size() != record.families) return Reason::kCorrupt;
   return std::make_shared<SnapshotView>(key->snapshot, top, std::move(record), std::move(manifest));
 }

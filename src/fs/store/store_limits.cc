@@ -35,6 +35,13 @@ Result<void> StoreLimits::pace(meta::Work work) const {
   }
 }
 
+std::uint64_t StoreLimits::room() const {
+  if (!d_.etcd) return UINT64_MAX;
+  const meta::DatabaseSize& size = d_.etcd->budget().size();
+  const std::uint64_t ceiling = size.part(meta::kFullFill);
+  return std::max(d_.etcd->available_bytes(), ceiling - std::min(ceiling, size.live_bytes()));
+}
+
 Result<void> StoreLimits::require_room(std::uint64_t bytes) const {
   if (!d_.etcd || bytes <= d_.etcd->available_bytes()) return {};
   meta::Budget& budget = d_.etcd->budget();

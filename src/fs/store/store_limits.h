@@ -32,6 +32,7 @@ class StoreLimits {
   Result<void> pace(meta::Work work) const;
   bool paces_deletion() const;
   bool stops_deletion() const;  // until a compaction, and not just until the next sample
+  std::uint64_t room() const;   // in bytes, for new records after a compaction
   // kMetadataFull unless so many bytes of new records fit. May block for a compaction.
   Result<void> require_room(std::uint64_t bytes) const;
   // kNotSupported unless the filesystem has this bit of meta/schema/features.h. Blocks.

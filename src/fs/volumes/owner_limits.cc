@@ -111,6 +111,7 @@ Result<std::vector<meta::OwnerInfo>> OwnerLimits::set(const meta::ControlRequest
   // kStale: a later request has lifted all limits, or has replaced the volume.
   const Result<void> recalled = d_.escrow.recall(id);
   if (!recalled && recalled.error() != Reason::kStale) return recalled.error();
+  if (request.without_usage) return std::vector{info};
   if (edited.record.replica.copy_of != 0) {
     ETCFS_TRY(const auto owners, list(request.volume, task));
     const auto found = std::ranges::find(owners, info.owner, &meta::OwnerInfo::owner);

@@ -22,15 +22,19 @@ void ask_for_empty_root(meta::ControlRequest& request) {
 
 bool ReplicaService::serves(meta::ControlOperation operation) {
   return operation >= meta::ControlOperation::kCreateCopy &&
-         operation <= meta::ControlOperation::kDescribeReplicas;
+         operation <= meta::ControlOperation::kSetCopy;
 }
 
 Result<void> ReplicaService::serve(meta::ControlRequest request, Task& task,
                                    meta::ControlReply& reply) const {
   using enum meta::ControlOperation;
   if (request.operation == kDescribeReplicas) return describe(request.volume, reply);
-  if (request.operation == kEndSending) return end_sending(request.snapshot);
-  if (request.operation == kPromoteCopy) return promote(request.volume, task, reply);
+  if (request.operation == kEndSending)
+    return end_sending(request.snapshot, request.replica ? request.replica->taken : 0);
+  if (request.operation == kPromoteCopy) return promote(request.volume, {}, task, reply);
+  if (request.operation == kPromoteSnapshot)
+    return promote(request.volume, request.snapshot, task, reply);
+  if (request.operation == kSetCopy) return set_copy(request, task, reply);
   if (!request.replica || request.replica->peer.size() > 16 * kKiB)
     return invalid("the request has no valid link");
   if (request.operation == kDemoteVolume) return demote(std::move(request), task, reply);
@@ -60,6 +64,10 @@ Result<void> ReplicaService::describe(VolumeId volume, meta::ControlReply& reply
   ETCFS_TRY(reply.snapshots, std::move(all));
   std::erase_if(reply.snapshots, [](const auto& snapshot) { return !snapshot.record.replica; });
   reply.filesystem = d_.super.uuid;
+  const Result<void> upgraded = d_.limits.require_feature(meta::kFeatureCopySettings);
+  if (!upgraded && upgraded.error() != Reason::kNotSupported) return upgraded;
+  reply.features = d_.limits.known_features();
+  reply.etcd_room = d_.limits.room();
   return {};
 }
 
@@ -75,20 +83,38 @@ Result<void> ReplicaService::add_snapshot(meta::ControlRequest request, Task& ta
   return {};
 }
 
-Result<void> ReplicaService::end_sending(SnapshotId id) const {
+Result<void> ReplicaService::end_sending(SnapshotId id, std::int64_t taken) const {
   for (const std::string key = d_.catalog.keys().snapshot(id);;) {
     auto stored = d_.catalog.snapshot(id);
     if (stored ? stored->record.removed : stored.error() == Reason::kNotFound)
       return Err(Reason::kNotFound, "the snapshot that was sent has been removed");
     if (!stored) return stored.error();
     std::optional<meta::ReplicaMark>& mark = stored->record.replica;
-    if (!mark || mark->state != meta::ReplicaState::kSending) return {};
-    mark->state = meta::ReplicaState::kSent;
+    if (!mark || (mark->state != meta::ReplicaState::kSending && mark->taken >= taken)) return {};
+    if (mark->state == meta::ReplicaState::kSending) mark->state = meta::ReplicaState::kSent;
+    mark->taken = std::max(mark->taken, taken);
     ETCFS_TRY(const auto done,
               d_.writer.attempt({.compares = {unchanged(key, stored->modified)},
                                  .success = {meta::PutOp{key, meta::encode(stored->record)}}}));
     if (done) return {};
   }
+}
+
+Result<void> ReplicaService::set_copy(const meta::ControlRequest& request, Task& task,
+                                      meta::ControlReply& reply) const {
+  if (std::max(request.keep, request.min_keep).value_or(0) > meta::kMaxKeep)
+    return invalid(fmt::format("a copy keeps at most {} snapshots", meta::kMaxKeep));
+  const auto edit = [&request](VolumeId, meta::Volume& record, meta::Txn&) -> Result<void> {
+    if (record.replica.copy_of == 0) return invalid("the volume is not a copy");
+    meta::CopySettings& copy = record.copy;
+    copy = {request.keep.value_or(copy.keep), request.min_keep.value_or(copy.min_keep),
+            request.max_blocks.value_or(copy.max_blocks), request.applied.value_or(copy.applied)};
+    return {};
+  };
+  ETCFS_TRY(auto edited, d_.editor.edit(request.volume, task, edit));
+  ETCFS_TRY(const meta::Amount usage, d_.catalog.usage(edited.id));
+  reply.volumes.push_back({edited.id, std::move(edited.record), usage});
+  return {};
 }
 
 // While the record is locked, a transfer can only end if its intent exists already.
@@ -105,16 +131,27 @@ Result<meta::SnapshotInfo> ReplicaService::settled_content(VolumeId id, const me
   return std::move(*shown);
 }
 
-Result<void> ReplicaService::promote(VolumeId id, Task& task, meta::ControlReply& reply) const {
+Result<meta::SnapshotInfo> ReplicaService::own_snapshot(VolumeId lineage, SnapshotId id) const {
+  auto stored = d_.catalog.snapshot(id);
+  if (!stored && stored.error() != Reason::kNotFound) return stored.error();
+  if (!stored || stored->record.removed || stored->record.volume != lineage)
+    return Err(Reason::kNotFound, "the copy has no such snapshot");
+  return meta::SnapshotInfo{id, std::move(stored->record)};
+}
+
+Result<void> ReplicaService::promote(VolumeId id, std::optional<SnapshotId> chosen, Task& task,
+                                     meta::ControlReply& reply) const {
   for (;;) {
     ETCFS_TRY(const auto copy, d_.catalog.volume(id));
-    ETCFS_TRY(const meta::SnapshotInfo origin, settled_content(id, copy.record, task));
+    ETCFS_TRY(const meta::SnapshotInfo origin,
+              chosen ? own_snapshot(copy.record.lineage_of(id), *chosen)
+                     : settled_content(id, copy.record, task));
     bool switched = false;
     const auto adjust = [&](VolumeId now, meta::Volume& record) -> Result<void> {
       ETCFS_TRY(const meta::SnapshotInfo shown, settled_content(now, record, task));
-      switched = shown.id != origin.id;
+      switched = !chosen && shown.id != origin.id;
       if (switched) return Reason::kBusy;
-      const std::uint64_t source = origin.record.replica->generation;
+      const std::uint64_t source = shown.record.replica->generation;
       record.replica = {.generation = std::max(record.replica.generation, source) + 1};
       record.limit.blocks = origin.record.limit.blocks;
       record.limit.inodes = origin.record.limit.inodes;
@@ -129,6 +166,9 @@ Result<void> ReplicaService::promote(VolumeId id, Task& task, meta::ControlReply
                              .discard = true},
                             adjust, task, reply);
     if (switched) continue;
+    if (!done && done.error() == Reason::kCorrupt)
+      return Err(Reason::kCorrupt, "the snapshot " + in_quotes(origin.record.name) +
+                                       " is damaged; name another one of the copy's .snapshots");
     ETCFS_CHECK(done);
     ETCFS_LOG_INFO("copy promoted", log::field("name", in_quotes(copy.record.name)),
                    log::field("snapshot", in_quotes(origin.record.name)));

@@ -16,6 +16,7 @@ class ReplicaService {
     const volume::Catalog& catalog;
     const JobBoard& board;
     SnapshotCreator& creator;
+    const VolumeEditor& editor;
     const VolumeLoader& loader;
     const VolumeReplacer& replacer;
   };
@@ -35,10 +36,15 @@ class ReplicaService {
   Result<void> describe(VolumeId volume, meta::ControlReply& reply) const;
   Result<void> add_snapshot(meta::ControlRequest request, Task& task,
                             meta::ControlReply& reply) const;
-  Result<void> end_sending(SnapshotId id) const;
+  Result<void> end_sending(SnapshotId id, std::int64_t taken) const;
+  Result<void> set_copy(const meta::ControlRequest& request, Task& task,
+                        meta::ControlReply& reply) const;
   Result<meta::SnapshotInfo> settled_content(VolumeId id, const meta::Volume& record,
                                              Task& task) const;
-  Result<void> promote(VolumeId id, Task& task, meta::ControlReply& reply) const;
+  Result<meta::SnapshotInfo> own_snapshot(VolumeId lineage, SnapshotId id) const;
+  // Without `chosen`, the volume gets the files that it shows.
+  Result<void> promote(VolumeId id, std::optional<SnapshotId> chosen, Task& task,
+                       meta::ControlReply& reply) const;
   Result<void> demote(meta::ControlRequest request, Task& task, meta::ControlReply& reply) const;
 
   const Deps d_;

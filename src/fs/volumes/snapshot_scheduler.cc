@@ -5,9 +5,12 @@
 #include "base/log.h"
 #include "base/metrics.h"
 #include "base/text.h"
+#include "volume/known_damage.h"
 
 namespace etcfs::fs {
 namespace {
+
+using volume::ScheduledSnapshots;
 
 constexpr int kRetriesPerHour = 12;
 constexpr Nanos kClockCheckInterval = 60s;  // the clock may be set, or the host suspended
@@ -73,13 +76,26 @@ Result<std::vector<VolumeId>> SnapshotScheduler::find_work(Known& known) const {
     if (snapshot.scheduled_hour != 0 && !snapshot.removed)
       taken[snapshot.volume][id] = snapshot.scheduled_hour;
   const auto is_free = [&known](SnapshotId id) { return known.at(id).holds.empty(); };
-  for (const auto& [id, volume] : volumes) {
-    const ScheduledSnapshots& snapshots = taken[volume.lineage_of(id)];
-    if (is_snapshot_due(volume.schedule, snapshots, current_hour()) ||
-        std::ranges::any_of(expired_snapshots(volume.schedule, snapshots), is_free))
-      work.push_back(volume.lineage_of(id));
+  for (const auto& [id, record] : volumes) {
+    const ScheduledSnapshots& snapshots = taken[record.lineage_of(id)];
+    ETCFS_TRY(const auto expired, removable(id, record.schedule, snapshots, known));
+    if (volume::is_snapshot_due(record.schedule, snapshots, current_hour()) ||
+        std::ranges::any_of(expired, is_free))
+      work.push_back(record.lineage_of(id));
   }
   return work;
+}
+
+Result<std::vector<SnapshotId>> SnapshotScheduler::removable(VolumeId id, meta::Schedule schedule,
+                                                             const ScheduledSnapshots& snapshots,
+                                                             const Known& known) const {
+  std::vector<SnapshotId> expired = volume::expired_snapshots(schedule, snapshots);
+  if (expired.empty()) return expired;
+  ETCFS_TRY(const std::int64_t damaged, volume::last_damage_time(d_.catalog, id));
+  std::erase_if(expired, [&](SnapshotId snapshot) {
+    return !known.contains(snapshot) || (damaged != 0 && known.at(snapshot).created <= damaged);
+  });
+  return expired;
 }
 
 // Each release makes all nodes read all pins, once for those that come together. The removals
@@ -132,9 +148,7 @@ Result<VolumeEditor::Edited> SnapshotScheduler::set(const meta::ControlRequest& 
       return invalid("a schedule keeps at most " + std::to_string(meta::kMaxScheduleCount) +
                      " snapshots for each period");
   const auto set_counts = [&request](VolumeId, meta::Volume& record, meta::Txn&) {
-    meta::Schedule& schedule = record.schedule;
-    schedule = {request.hourly.value_or(schedule.hourly), request.daily.value_or(schedule.daily),
-                request.weekly.value_or(schedule.weekly)};
+    volume::change_schedule(record, request);
     return Result<void>();
   };
   ETCFS_TRY(VolumeEditor::Edited edited, d_.editor.edit(request.volume, task, set_counts));
@@ -186,18 +200,19 @@ Result<void> SnapshotScheduler::take(VolumeId lineage, Known& known, Task& task,
   VolumeId tried;  // a rollback meanwhile is a reason to try again
   for (Result<void> refusal;;) {
     ETCFS_TRY(const State state, read_state(lineage, known));
-    if (!is_snapshot_due(state.volume.record.schedule, state.snapshots, hour)) return {};
+    if (!volume::is_snapshot_due(state.volume.record.schedule, state.snapshots, hour)) return {};
     if (std::exchange(tried, state.id) == state.id) {
       metrics::add(metrics::Counter::kScheduleFailures);
       return refusal;
     }
     ScheduledSnapshots with_new = state.snapshots;
     with_new[SnapshotId{}] = hour;  // the numbers descend
+    ETCFS_TRY(const auto expired,
+              removable(state.id, state.volume.record.schedule, with_new, known));
     const bool replaces_one = std::ranges::any_of(
-        expired_snapshots(state.volume.record.schedule, with_new),
-        [&known](SnapshotId id) { return known.contains(id) && known.at(id).holds.empty(); });
+        expired, [&known](SnapshotId id) { return known.at(id).holds.empty(); });
     const meta::ControlRequest request{
-        .name = scheduled_name(hour), .volume = state.id, .use_reserve = replaces_one};
+        .name = volume::scheduled_name(hour), .volume = state.id, .use_reserve = replaces_one};
     const auto created =
         d_.limits.full() ? Reason::kMetadataFull : d_.creator.create(request, task, hour);
     if (created) {
@@ -217,7 +232,8 @@ Result<void> SnapshotScheduler::prune(VolumeId lineage, Known& known, Task& task
     ETCFS_TRY(const State state, read_state(lineage, known));
     const meta::Compare same_schedule =
         unchanged(d_.catalog.keys().volume(state.id), state.volume.modified);
-    const auto expired = expired_snapshots(state.volume.record.schedule, state.snapshots);
+    ETCFS_TRY(const auto expired,
+              removable(state.id, state.volume.record.schedule, state.snapshots, known));
     for (std::size_t n = 0; n < expired.size() && !again; ++n) {
       ETCFS_CHECK(task.report("removing snapshots", n, expired.size()));
       const Result<void> removed = d_.snapshots.remove_if(expired[n], same_schedule);

@@ -2,10 +2,10 @@
 // (docs/architecture/retention.md). All functions block.
 #pragma once
 
-#include "fs/snapshots/schedule_rules.h"
 #include "fs/snapshots/snapshot_creator.h"
 #include "fs/snapshots/snapshot_remover.h"
 #include "fs/volumes/volume_editor.h"
+#include "volume/schedule_rules.h"
 
 namespace etcfs::fs {
 
@@ -40,7 +40,7 @@ class SnapshotScheduler {
   struct State {
     VolumeId id;
     volume::Stored<meta::Volume> volume;
-    ScheduledSnapshots snapshots;
+    volume::ScheduledSnapshots snapshots;
   };
 
   std::uint64_t current_hour() const;
@@ -50,6 +50,10 @@ class SnapshotScheduler {
   // Returns how many of them have failed.
   Result<std::size_t> apply_all(std::span<const VolumeId> lineages, Known& known) const;
 
+  // The expired snapshots, without those that may have the last readable version of a file.
+  Result<std::vector<SnapshotId>> removable(VolumeId id, meta::Schedule schedule,
+                                            const volume::ScheduledSnapshots& snapshots,
+                                            const Known& known) const;
   Result<State> read_state(VolumeId lineage, Known& known) const;
   Result<void> take(VolumeId lineage, Known& known, Task& task,
                     std::vector<meta::SnapshotInfo>& changes) const;

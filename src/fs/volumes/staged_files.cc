@@ -35,23 +35,6 @@ Result<std::unique_ptr<volume::Manifest>> StagedFiles::open() {
       file->size());
 }
 
-// The first file that needs a sum block takes it over. The others get their sums in the record.
-Result<void> StagedFiles::add_extent(Ino file, const meta::Extent& extent, const Sink& out) {
-  const std::pair owner(file, extent.sum_end());
-  if (!extent.sums.in_block() ||
-      sum_owners_.try_emplace(extent.sum_range().block, owner).first->second == owner)
-    return out(extent);
-  ETCFS_CHECK(d_.reader.load_sums(extent.sums.block()));
-  Extents parts;  // the sums may leave the cache while `out` blocks
-  for (std::uint64_t b = extent.file_block; b < extent.file_end(); b += meta::kRecordSums) {
-    meta::Extent& part =
-        parts.emplace_back(extent.slice(b, std::min(meta::kRecordSums, extent.file_end() - b)));
-    part.sums = meta::Checksums(part.sums.kind(), d_.reader.known_sums(part));
-  }
-  for (meta::Extent& part : parts) ETCFS_CHECK(out(std::move(part)));
-  return {};
-}
-
 Result<void> StagedFiles::place(Ino file, const meta::Extent& staged, const Sink& out) {
   const meta::DeviceRange range{staged.device_block, staged.blocks};
   if (used_.count(range) != 0) return invalid("a staged block is used twice");
@@ -62,7 +45,8 @@ Result<void> StagedFiles::place(Ino file, const meta::Extent& staged, const Sink
       return invalid("an extent refers to data that is not staged");
     meta::Extent part = run.extent->slice(b, run.blocks);
     part.file_block = staged.file_block + (b - range.block);
-    ETCFS_CHECK(add_extent(file, part, out));
+    ETCFS_TRY(auto pieces, sums_.separate(file, part));
+    for (meta::Extent& piece : pieces) ETCFS_CHECK(out(std::move(piece)));
     unused_ -= run.blocks;
     b += run.blocks;
   }

@@ -8,6 +8,7 @@
 #include "fs/file/extent_map.h"
 #include "fs/request/operation_runner.h"
 #include "volume/manifest.h"
+#include "volume/sum_separator.h"
 
 namespace etcfs::fs {
 
@@ -34,7 +35,6 @@ class StagedFiles {
 
  private:
   Result<InodeRef> lock(Ino ino) const;
-  Result<void> add_extent(Ino file, const meta::Extent& extent, const Sink& out);
   Result<Extents> data_extents() const;
   Result<std::string> read_manifest(std::uint64_t offset, std::size_t length) const;
 
@@ -44,8 +44,7 @@ class StagedFiles {
   block::BlockSet used_;  // blocks of the data file
   std::uint64_t unused_ = 0;
   rt::Pacer pacer_;
-  // By sum block: the file that takes it over, and the sum_end() of its extents.
-  std::map<std::uint64_t, std::pair<Ino, std::uint64_t>> sum_owners_;
+  volume::SumSeparator sums_{d_.reader};
 };
 
 }  // namespace etcfs::fs

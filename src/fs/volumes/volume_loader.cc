@@ -6,7 +6,6 @@
 #include "base/log.h"
 #include "base/text.h"
 #include "fs/file/extents/extent_store.h"
-#include "fs/mount/inode_counter.h"
 #include "fs/permissions/permissions.h"
 #include "fs/volumes/inherited_owners.h"
 #include "fs/volumes/overwrite_settings.h"
@@ -174,9 +173,8 @@ class VolumeLoader::Load {
     return {};
   }
 
-  // Extents and attributes take about half as much again in etcd as in the manifest.
   Result<void> check_room(std::uint64_t inodes, std::uint64_t manifest_bytes) {
-    const std::uint64_t bytes = std::max(inodes * kEtcdBytesPerInode, manifest_bytes / 2 * 3);
+    const std::uint64_t bytes = meta::etcd_bytes_of_tree(inodes, manifest_bytes);
     ETCFS_CHECK(task_.wait_for("etcd to compact its history"));
     const Result<void> room = d_.limits.require_room(bytes);
     if (room) return task_.report("starting");

@@ -68,9 +68,7 @@ Result<void> VolumeRemover::check_holds(const std::vector<SnapshotId>& ids,
     ETCFS_CHECK(task.report("checking snapshots", free.size(), ids.size()));
     const auto stored = d_.catalog.snapshot(id);
     if (!stored && stored.error() != Reason::kNotFound) return stored.error();
-    if (stored)
-      ETCFS_CHECK(
-          meta::check_not_held(stored->record.holds, "snapshot " + in_quotes(stored->record.name)));
+    if (stored) ETCFS_CHECK(meta::check_not_held(stored->record));
   }
   return task.report("removing");
 }
@@ -80,7 +78,7 @@ Result<void> VolumeRemover::check_holds(const std::vector<SnapshotId>& ids,
 Result<void> VolumeRemover::remove_entry(const meta::ControlRequest& request,
                                          const VolumeEditor::Lock& volume, Task& task) const {
   const VolumeId id = volume.id, lineage = volume.record.lineage_of(id);
-  ETCFS_CHECK(meta::check_not_held(volume.record.holds, "volume " + in_quotes(volume.record.name)));
+  ETCFS_CHECK(meta::check_not_held(volume.record));
   Revision checked;
   std::set<SnapshotId> free;
   const auto check = [&]() -> Result<void> {

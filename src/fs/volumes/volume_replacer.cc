@@ -74,8 +74,7 @@ Result<void> VolumeReplacer::roll_back(const meta::ControlRequest& request, Task
 Result<void> VolumeReplacer::check(const meta::ControlRequest& request, VolumeId id,
                                    const meta::Volume& record) const {
   if (record.replica.copy_of != 0 && request.discard) return {};  // its files are in snapshots
-  if (request.discard)
-    return meta::check_not_held(record.holds, "volume " + in_quotes(record.name));
+  if (request.discard) return meta::check_not_held(record);
   ETCFS_TRY(const auto taken,
             d_.catalog.get(keys_.snapshot_name(record.lineage_of(id), request.name)));
   if (!taken) return {};

@@ -104,6 +104,7 @@ Result<void> VolumeService::check(const meta::ControlRequest& request) const {
   if (op == Op::kListVolumes || op == Op::kListSnapshots || op == Op::kDescribeReplicas) return {};
   if (op == Op::kListOwners) return {};
   if (op == Op::kSetOwnerLimit) ETCFS_CHECK(require(meta::kFeatureOwnerQuota));
+  if (op == Op::kSetCopy) ETCFS_CHECK(require(meta::kFeatureCopySettings));
   if (d_.read_only()) return Err(Reason::kReadOnly, "the mount is read-only");
   if (names_volume(op) || takes_snapshot(request))
     if (const Result<void> valid = check_name(request.name); !valid)
@@ -192,6 +193,8 @@ Result<void> VolumeService::dispatch(const meta::ControlRequest& request, Task& 
     case Op::kListOwners:
     case Op::kRecountOwners:
       return d_.owners.serve(request, task, reply);
+    case Op::kRepairBlock:
+      return d_.repairer.repair_block(request);
     case Op::kKeepSnapshot:
       return d_.snapshots.keep(request.snapshot);
     case Op::kRemoveSnapshot:

@@ -4,6 +4,7 @@
 #include "fs/jobs/job_waits.h"
 #include "fs/quota/quota_escrow.h"
 #include "fs/snapshots/snapshot_creator.h"
+#include "fs/snapshots/snapshot_repairer.h"
 #include "fs/volumes/hold_keeper.h"
 #include "fs/volumes/owner_limits.h"
 #include "fs/volumes/replica_service.h"
@@ -35,6 +36,7 @@ class VolumeService {
     const VolumeRemover& remover;
     const VolumeChanges& changes;
     const ReplicaService& replicas;
+    SnapshotRepairer& repairer;
     std::function<bool()> read_only;
   };
   explicit VolumeService(Deps deps) : d_(std::move(deps)) {}

@@ -56,7 +56,8 @@ enum class ControlOperation : std::uint32_t {
   // parent, name, replica (its link) -> the copy, which is empty
   kCreateCopy = 30,
   kBeginSending = 31,  // volume, name, replica -> a new snapshot in the state kSending
-  kEndSending = 32,    // snapshot: it enters the state kSent
+  // snapshot: it leaves the state kSending. With `replica`, its `taken` advances to that one's.
+  kEndSending = 32,
   // volume, role, name, replica, newest, data_file, changes_bytes; optional limits and snapshot
   // (the base) -> the snapshot that results from the stream in data_file
   kReceiveSnapshot = 33,
@@ -65,7 +66,19 @@ enum class ControlOperation : std::uint32_t {
   // snapshot
   // `name`, which has the previous state
   kDemoteVolume = 36,
-  kDescribeReplicas = 37,  // optional volume -> filesystem, and the live snapshots with a mark
+  // optional volume -> filesystem, features, etcd_room, and the live snapshots with a mark
+  kDescribeReplicas = 37,
+  kPromoteSnapshot = 38,  // volume, snapshot -> as kPromoteCopy, with the files of that snapshot
+  kSetCopy = 39,          // volume; optional keep, min_keep, max_blocks and applied -> the volume
+  // snapshot, part. The last part overwrites the block, if the whole matches its checksum.
+  kRepairBlock = 50,
+};
+
+// Some bytes of a file's block, because a whole one does not fit into a request.
+struct BlockPart {
+  Ino file;  // as in the manifest
+  std::uint64_t file_block = 0, offset = 0;
+  std::string bytes;
 };
 
 struct ControlRequest {
@@ -96,6 +109,10 @@ struct ControlRequest {
   bool discard = false;  // a rollback keeps no snapshot of the previous state
   std::string hold;      // a tag
   std::optional<std::uint32_t> hourly, daily, weekly;
+  std::optional<std::uint32_t> keep, min_keep;  // see CopySettings
+  std::optional<SettingHashes> applied;
+  bool without_usage = false;  // kSetOwnerLimit need not count the files of a copy
+  BlockPart part;
 };
 inline constexpr std::uint64_t kAutomaticLimit = UINT64_MAX;
 inline constexpr std::size_t kMaxLabelBytes = 1024;
@@ -132,6 +149,9 @@ struct ControlReply {
   std::vector<SnapshotInfo> snapshots;
   std::vector<OwnerInfo> owners;
   std::string filesystem;  // its UUID
+  // A daemon of release 0.3 sends neither of these.
+  std::uint64_t features = 0;
+  std::optional<std::uint64_t> etcd_room;  // bytes for new records
 };
 
 std::string encode(const ControlRequest& request);

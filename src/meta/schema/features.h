@@ -26,15 +26,17 @@ inline constexpr std::uint64_t kFeatureClusters = 16384;
 inline constexpr std::uint64_t kFeatureMapRuns = 32768;
 inline constexpr std::uint64_t kFeatureAdoption = 65536;
 inline constexpr std::uint64_t kFeatureXxh3 = 131072;
+inline constexpr std::uint64_t kFeatureCopySettings = 262144;
 inline constexpr std::uint64_t kKnownFeatures =
     kFeatureAcl | kFeatureInodeFlags | kFeatureStamps | kFeatureVolumes | kFeatureExtentRanges |
     kFeatureFullChunks | kFeatureMetadataQuota | kFeaturePeerChannel | kFeatureVolumeOverwrite |
     kFeatureReplication | kFeatureVolumeChanges | kFeatureRetention | kFeatureOwnerQuota |
-    kFeatureChecksums | kFeatureClusters | kFeatureMapRuns | kFeatureAdoption | kFeatureXxh3;
+    kFeatureChecksums | kFeatureClusters | kFeatureMapRuns | kFeatureAdoption | kFeatureXxh3 |
+    kFeatureCopySettings;
 
 // Any of these keeps nodes of release 0.3 out.
 inline constexpr std::uint64_t kFeaturesAfter03 =
-    kFeatureClusters | kFeatureMapRuns | kFeatureAdoption | kFeatureXxh3;
+    kFeatureClusters | kFeatureMapRuns | kFeatureAdoption | kFeatureXxh3 | kFeatureCopySettings;
 
 inline std::vector<std::string_view> feature_names(std::uint64_t bits) {
   std::vector<std::string_view> names;
@@ -56,6 +58,7 @@ inline std::vector<std::string_view> feature_names(std::uint64_t bits) {
   if (bits & kFeatureMapRuns) names.emplace_back("map-runs");
   if (bits & kFeatureAdoption) names.emplace_back("adoption");
   if (bits & kFeatureXxh3) names.emplace_back("xxh3");
+  if (bits & kFeatureCopySettings) names.emplace_back("copy-settings");
   if (bits & ~kKnownFeatures) names.emplace_back("unknown");
   return names;
 }

@@ -5,6 +5,7 @@
 // snapshot on both sides, with the same `link` and `id`.
 #pragma once
 
+#include <array>
 #include <cstdint>
 #include <string>
 
@@ -34,6 +35,21 @@ struct ReplicaRole {
   // A promoted copy has its source's generation plus one.
   std::uint64_t generation = 0;
   friend bool operator==(const ReplicaRole&, const ReplicaRole&) = default;
+};
+
+inline constexpr std::uint32_t kDefaultKeep = 2, kMaxKeep = 1000;
+
+// Hashes of the source's schedule, quotas and storage settings. 0 stands for the defaults.
+using SettingHashes = std::array<std::uint64_t, 3>;
+
+// What a copy keeps and accepts. It needs the feature `copy-settings`. In each field, 0 means
+// unset.
+struct CopySettings {
+  std::uint32_t keep = 0;        // received snapshots, as a sender last asked
+  std::uint32_t min_keep = 0;    // the destination's own number, which no sender lowers
+  std::uint64_t max_blocks = 0;  // of the files in one received snapshot
+  SettingHashes applied{};
+  friend bool operator==(const CopySettings&, const CopySettings&) = default;
 };
 
 }  // namespace etcfs::meta

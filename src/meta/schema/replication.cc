@@ -20,18 +20,21 @@ std::string encode(const Open& open) {
   out.set_force(open.force);
   out.set_full(open.full);
   out.set_discard(open.discard);
+  out.set_keep_given(open.keep_given);
   return out.SerializeAsString();
 }
 
 Result<Open> decode_open(std::string_view bytes) {
   pb::ReplicationOpen in;
-  if (!read_message(in, bytes) || in.keep() == 0) return Reason::kCorrupt;
+  if (!read_message(in, bytes) || in.keep() == 0 || in.keep() > kMaxKeep) return Reason::kCorrupt;
   return Open{.destination = in.destination(),
               .keep = in.keep(),
               .reverse = in.reverse(),
               .force = in.force(),
               .full = in.full(),
-              .discard = in.discard()};
+              .discard = in.discard(),
+              // Release 0.3 does not say so.
+              .keep_given = in.keep_given() || in.keep() != kDefaultKeep};
 }
 
 std::string encode(const Offer& offer) {
@@ -84,14 +87,15 @@ std::string encode(const Begin& begin) {
   out.set_max_blocks(begin.max_blocks);
   out.set_max_inodes(begin.max_inodes);
   out.set_offset(begin.offset);
+  out.set_used_blocks(begin.used_blocks);
   return out.SerializeAsString();
 }
 
 Result<Begin> decode_begin(std::string_view bytes) {
   pb::ReplicationBegin in;
   if (!read_message(in, bytes) || in.id() == 0) return Reason::kCorrupt;
-  return Begin{in.id(),         in.name(),       in.taken(), in.generation(),
-               in.max_blocks(), in.max_inodes(), in.offset()};
+  return Begin{in.id(),         in.name(),       in.taken(),  in.generation(),
+               in.max_blocks(), in.max_inodes(), in.offset(), in.used_blocks()};
 }
 
 std::string encode(const Commit& commit) {
@@ -121,6 +125,60 @@ Result<Done> decode_done(std::string_view bytes) {
   return Done{in.kept(),
               {in.warnings().begin(), in.warnings().end()},
               {in.removed().begin(), in.removed().end()}};
+}
+
+std::string encode(const Finish& finish) {
+  const Settings& settings = finish.settings;
+  pb::ReplicationFinish out;
+  out.set_unchanged_at(finish.unchanged_at);
+  out.set_hourly(settings.schedule.hourly);
+  out.set_daily(settings.schedule.daily);
+  out.set_weekly(settings.schedule.weekly);
+  out.set_omits_quotas(!settings.quotas);
+  if (settings.quotas)
+    for (const auto& [owner, limit] : *settings.quotas) {
+      pb::ReplicationFinish::Quota& quota = *out.add_quotas();
+      quota.set_group(owner.kind == Owner::Kind::kGroup);
+      quota.set_id(owner.id);
+      quota.set_max_blocks(limit.blocks);
+      quota.set_max_inodes(limit.inodes);
+    }
+  if (settings.max_metadata) out.set_max_metadata(*settings.max_metadata);
+  if (settings.overwrite) out.set_in_place(settings.overwrite == Overwrite::kInPlace);
+  out.set_cluster_blocks(settings.cluster_blocks);
+  return out.SerializeAsString();
+}
+
+Result<Finish> decode_finish(std::string_view bytes) {
+  pb::ReplicationFinish in;
+  if (!read_message(in, bytes)) return Reason::kCorrupt;
+  Settings settings{.schedule = {in.hourly(), in.daily(), in.weekly()},
+                    .cluster_blocks = in.cluster_blocks()};
+  std::map<Owner, Amount> quotas;
+  for (const pb::ReplicationFinish::Quota& quota : in.quotas())
+    quotas[{quota.group() ? Owner::Kind::kGroup : Owner::Kind::kUser, quota.id()}] = {
+        static_cast<std::int64_t>(quota.max_blocks()),
+        static_cast<std::int64_t>(quota.max_inodes())};
+  if (!in.omits_quotas()) settings.quotas = std::move(quotas);
+  if (in.has_max_metadata()) settings.max_metadata = in.max_metadata();
+  if (in.has_in_place())
+    settings.overwrite = in.in_place() ? Overwrite::kInPlace : Overwrite::kRedirect;
+  return Finish{in.unchanged_at(), std::move(settings)};
+}
+
+std::string encode(const Fetch& fetch) {
+  pb::ReplicationFetch out;
+  out.set_id(fetch.id);
+  out.set_path(fetch.path);
+  out.set_file_block(fetch.file_block);
+  return out.SerializeAsString();
+}
+
+Result<Fetch> decode_fetch(std::string_view bytes) {
+  pb::ReplicationFetch in;
+  if (!read_message(in, bytes) || in.file_block() > (INT64_MAX >> kBlockShift))
+    return Reason::kCorrupt;
+  return Fetch{in.id(), in.path(), in.file_block()};
 }
 
 }  // namespace etcfs::meta::replication

@@ -3,11 +3,13 @@
 #pragma once
 
 #include <cstdint>
+#include <map>
+#include <optional>
 #include <string>
 #include <string_view>
 #include <vector>
 
-#include "base/result.h"
+#include "meta/schema/volumes.h"
 
 namespace etcfs::meta {
 
@@ -22,6 +24,7 @@ struct Open {
   std::string destination;  // a path on the receiving host
   std::uint64_t keep = 0;   // this and the rest are options of `volume replicate`
   bool reverse = false, force = false, full = false, discard = false;
+  bool keep_given = false;  // otherwise `keep` is the default, which only release 0.3 applies
 };
 
 // Once the receiver has locked the destination, and has sent its address.
@@ -34,8 +37,8 @@ struct Offer {
 };
 
 // What a receiver can do. 0: release 0.3. 1: it takes the frame kSize, and keeps what --full
-// replaces.
-inline constexpr std::uint32_t kReceiverVersion = 1;
+// replaces. 2: it takes the frame kFinish, for which its daemon must be newer than 0.3 too.
+inline constexpr std::uint32_t kTakesSize = 1, kTakesFinish = 2;
 
 struct Ready {
   std::uint64_t link = 0;
@@ -52,7 +55,8 @@ struct Begin {
   std::string name;
   std::int64_t taken = 0;
   std::uint64_t generation = 0, max_blocks = 0, max_inodes = 0;
-  std::uint64_t offset = 0;  // of the data that follows
+  std::uint64_t offset = 0;       // of the data that follows
+  std::uint64_t used_blocks = 0;  // by the snapshot's files; release 0.3 sends 0
 };
 
 struct Commit {
@@ -65,12 +69,36 @@ struct Done {
   std::vector<std::string> removed;  // the destination's snapshots that the retention has removed
 };
 
+// The source's settings that a promotion needs, beside the limits in Begin.
+struct Settings {
+  Schedule schedule;
+  std::optional<std::map<Owner, Amount>> quotas;  // absent: there are too many for one frame
+  std::optional<std::uint64_t> max_metadata;      // absent: automatic
+  std::optional<Overwrite> overwrite;             // absent: the filesystem's
+  std::uint32_t cluster_blocks = 0;
+};
+
+// Ends a run. The receiver replies with Done.
+struct Finish {
+  std::int64_t unchanged_at = 0;  // if not 0, the source still had the base's files at this time
+  Settings settings;
+};
+
+// `volume repair` asks for a block of a file in a snapshot that both sides have.
+struct Fetch {
+  std::uint64_t id = 0;
+  std::string path;  // within the snapshot
+  std::uint64_t file_block = 0;
+};
+
 std::string encode(const Open& open);
 std::string encode(const Offer& offer);
 std::string encode(const Ready& ready);
 std::string encode(const Begin& begin);
 std::string encode(const Commit& commit);
 std::string encode(const Done& done);
+std::string encode(const Finish& finish);
+std::string encode(const Fetch& fetch);
 
 // kCorrupt for bytes that are not such a message.
 Result<Open> decode_open(std::string_view bytes);
@@ -79,5 +107,7 @@ Result<Ready> decode_ready(std::string_view bytes);
 Result<Begin> decode_begin(std::string_view bytes);
 Result<Commit> decode_commit(std::string_view bytes);
 Result<Done> decode_done(std::string_view bytes);
+Result<Finish> decode_finish(std::string_view bytes);
+Result<Fetch> decode_fetch(std::string_view bytes);
 
 }  // namespace etcfs::meta::replication

@@ -16,9 +16,6 @@ namespace etcfs::meta {
 using Holds = std::set<std::string>;
 inline constexpr std::size_t kMaxHolds = 16, kMaxHoldBytes = 128;
 
-// kHeld unless `holds` is empty. The message begins with `subject`, such as "volume 'home'".
-Result<void> check_not_held(const Holds& holds, std::string_view subject);
-
 // How many scheduled snapshots a volume keeps, one for each of the last hours, days and weeks.
 struct Schedule {
   std::uint32_t hourly = 0, daily = 0, weekly = 0;

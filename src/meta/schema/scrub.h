@@ -47,6 +47,9 @@ struct ScrubPass {
   std::uint64_t finding_count = 0, damaged_files = 0, unverified_bytes = 0;
   std::vector<ScrubFinding> findings;
 
+  std::uint64_t metadata_findings() const {
+    return finding_count - std::min(finding_count, damaged_files);
+  }
   std::uint64_t percent() const;  // an estimate; 100 only when the pass has completed
 };
 

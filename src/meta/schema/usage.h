@@ -3,6 +3,7 @@
 // encoding, so that a change of times or of the record layout leaves the usage as it is.
 #pragma once
 
+#include <algorithm>
 #include <cstdint>
 #include <span>
 #include <string_view>
@@ -35,6 +36,17 @@ inline std::int64_t extent_metadata(const Extent& extent) {
 Amount extent_usage(std::span<const Extent> extents);
 // Of an i/, d/ or x/ record. A value that does not decode counts as an empty one.
 Amount record_usage(const Keys& keys, const KeyValue& stored);
+
+// What a small file with its directory entry takes in etcd's database, rounded up.
+inline constexpr std::uint64_t kEtcdBytesPerInode = 512;
+// The room in etcd that a new tree needs. Extents and attributes take about half as much again
+// there as in a manifest.
+inline std::uint64_t etcd_bytes_of_tree(std::uint64_t inodes, std::uint64_t manifest_bytes) {
+  return std::max(inodes * kEtcdBytesPerInode, manifest_bytes / 2 * 3);
+}
+inline std::uint64_t etcd_bytes_of_clone(const Snapshot& origin) {
+  return etcd_bytes_of_tree(static_cast<std::uint64_t>(origin.usage.inodes), origin.manifest_bytes);
+}
 
 // A sum that damaged extents cannot make overflow.
 void add_usage(Amount& sum, Amount more);

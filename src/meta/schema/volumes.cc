@@ -76,6 +76,21 @@ void store(pb::Schedule& out, Schedule schedule) {
   out.set_weekly(schedule.weekly);
 }
 
+Schedule load(const pb::Schedule& in) { return {in.hourly(), in.daily(), in.weekly()}; }
+
+SettingHashes load_hashes(const google::protobuf::RepeatedField<std::uint64_t>& in) {
+  SettingHashes hashes{};
+  std::copy_n(in.begin(), std::min<std::size_t>(in.size(), hashes.size()), hashes.begin());
+  return hashes;
+}
+
+void store(pb::CopySettings& out, const CopySettings& copy) {
+  out.set_keep(copy.keep);
+  out.set_min_keep(copy.min_keep);
+  out.set_max_blocks(copy.max_blocks);
+  for (const std::uint64_t hash : copy.applied) out.add_applied(hash);
+}
+
 void store(pb::Volume& out, const Volume& volume) {
   out.set_name(volume.name);
   out.set_parent(volume.parent.v);
@@ -93,6 +108,9 @@ void store(pb::Volume& out, const Volume& volume) {
   out.set_replaced(volume.replaced);
   for (const std::string& tag : volume.holds) out.add_holds(tag);
   if (volume.schedule.active()) store(*out.mutable_schedule(), volume.schedule);
+  if (volume.paused_schedule.active())
+    store(*out.mutable_paused_schedule(), volume.paused_schedule);
+  if (volume.copy != CopySettings{}) store(*out.mutable_copy(), volume.copy);
 }
 
 Result<Volume> load(const pb::Volume& in) {
@@ -109,7 +127,10 @@ Result<Volume> load(const pb::Volume& in) {
   volume.replaced = in.replaced();
   ETCFS_TRY(volume.cluster_blocks, load_cluster_blocks(in.cluster_blocks()));
   volume.holds.insert(in.holds().begin(), in.holds().end());
-  volume.schedule = {in.schedule().hourly(), in.schedule().daily(), in.schedule().weekly()};
+  volume.schedule = load(in.schedule());
+  volume.paused_schedule = load(in.paused_schedule());
+  const pb::CopySettings& copy = in.copy();
+  volume.copy = {copy.keep(), copy.min_keep(), copy.max_blocks(), load_hashes(copy.applied())};
   return volume;
 }
 
@@ -382,6 +403,14 @@ std::string encode(const ControlRequest& request) {
   if (request.hourly) out.mutable_schedule()->set_hourly(*request.hourly);
   if (request.daily) out.mutable_schedule()->set_daily(*request.daily);
   if (request.weekly) out.mutable_schedule()->set_weekly(*request.weekly);
+  out.set_part_file(request.part.file.v);
+  out.set_part_block(request.part.file_block);
+  out.set_part_offset(static_cast<std::uint32_t>(request.part.offset));
+  out.set_part_bytes(request.part.bytes);
+  out.set_without_usage(request.without_usage);
+  if (request.keep) out.set_keep(*request.keep);
+  if (request.min_keep) out.set_min_keep(*request.min_keep);
+  if (request.applied) out.mutable_applied()->Add(request.applied->begin(), request.applied->end());
   return out.SerializeAsString();
 }
 
@@ -420,6 +449,11 @@ Result<ControlRequest> decode_control_request(std::string_view bytes) {
   if (in.schedule().has_hourly()) request.hourly = in.schedule().hourly();
   if (in.schedule().has_daily()) request.daily = in.schedule().daily();
   if (in.schedule().has_weekly()) request.weekly = in.schedule().weekly();
+  request.part = {Ino{in.part_file()}, in.part_block(), in.part_offset(), in.part_bytes()};
+  request.without_usage = in.without_usage();
+  if (in.has_keep()) request.keep = in.keep();
+  if (in.has_min_keep()) request.min_keep = in.min_keep();
+  if (in.applied_size() > 0) request.applied = load_hashes(in.applied());
   ETCFS_TRY(request.overwrite, load_overwrite(in.overwrite()));
   ETCFS_TRY(request.cluster_blocks, load_cluster_blocks(in.cluster_blocks()));
   return request;
@@ -429,6 +463,8 @@ std::string encode(const ControlReply& reply) {
   pb::ControlReply out;
   out.set_error(reply.error);
   out.set_filesystem(reply.filesystem);
+  out.set_features(reply.features);
+  if (reply.etcd_room) out.set_etcd_room(*reply.etcd_room);
   out.set_message(reply.message);
   for (const OwnerInfo& info : reply.owners) store(*out.add_owners(), info);
   for (const VolumeInfo& info : reply.volumes) {
@@ -457,6 +493,8 @@ Result<ControlReply> decode_control_reply(std::string_view bytes) {
   ETCFS_TRY(const pb::ControlReply in, parse<pb::ControlReply>(bytes));
   ControlReply reply{.error = in.error(), .message = in.message()};
   reply.filesystem = in.filesystem();
+  reply.features = in.features();
+  if (in.has_etcd_room()) reply.etcd_room = in.etcd_room();
   for (const auto& item : in.owners()) {
     ETCFS_TRY(const OwnerInfo info, load(item));
     reply.owners.push_back(info);

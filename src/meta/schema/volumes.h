@@ -96,6 +96,8 @@ struct Volume {
   Schedule schedule;
   // The length of an allocation cluster in the mode `in-place`. 0: never chosen, 1: none.
   std::uint32_t cluster_blocks = 0;
+  CopySettings copy;         // they have no effect while the volume is no copy
+  Schedule paused_schedule;  // the counts before `schedule` was turned off
 
   // The identity of the volume with this record and number, which rollback and rename keep. It is
   // the key of snapshot names, and of all other records that belong to the volume as users see it.
@@ -142,6 +144,10 @@ struct Snapshot {
   std::uint64_t numbers() const { return is_received() ? 2 * families : families; }
   bool is_received() const { return replica && replica->state == ReplicaState::kReceived; }
 };
+
+// kHeld if there is a hold.
+Result<void> check_not_held(const Volume& volume);
+Result<void> check_not_held(const Snapshot& snapshot);
 
 // Work that outlives the node that began it.
 enum class JobKind {

@@ -107,7 +107,7 @@ class ChangeApplier {
 
   Result<void> visit_extents(const File& file, const ExtentResolver::Visitor& visit) {
     return file.key.empty() ? resolver_.visit_kept(file.in_base, visit)
-                            : resolver_.visit_changed(file.key, visit);
+                            : resolver_.visit_changed(file.ino, file.key, visit);
   }
 
   // The x/ records follow all inodes, so this reads only as far as it takes to tell if there are

@@ -5,6 +5,7 @@
 
 #include "block/block_set.h"
 #include "volume/manifest.h"
+#include "volume/sum_separator.h"
 
 namespace etcfs::volume {
 
@@ -15,7 +16,8 @@ struct ChangeSource {
   const std::deque<meta::Extent>& data;
   // Called often, with the number of records so far. Its error ends the work.
   std::function<Result<void>(std::uint64_t records)> on_progress;
-  std::uint64_t features = 0;  // of the filesystem that gets the result
+  std::uint64_t features = 0;    // of the filesystem that gets the result
+  SumSeparator* sums = nullptr;  // for the data; may be null if that has no sum blocks
 };
 
 struct AppliedChanges {

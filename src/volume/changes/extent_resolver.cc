@@ -25,7 +25,7 @@ Result<const meta::Extent*> ExtentResolver::find(bool in_lender, std::uint64_t b
 }
 
 // A piece's device blocks are file blocks of its source.
-Result<bool> ExtentResolver::place(const meta::Extent& piece, const Visitor& visit) {
+Result<bool> ExtentResolver::place(Ino file, const meta::Extent& piece, const Visitor& visit) {
   bool more = true;
   for (std::uint64_t done = 0; more && done < piece.blocks;) {
     const std::uint64_t at = piece.device_block + done;
@@ -36,7 +36,14 @@ Result<bool> ExtentResolver::place(const meta::Extent& piece, const Visitor& vis
     placed.file_block = piece.file_block + done;
     placed.flags = 0;
     done += placed.blocks;
-    ETCFS_TRY(more, visit(std::move(placed)));
+    if (piece.borrowed() || !source_.sums) {
+      ETCFS_TRY(more, visit(std::move(placed)));
+      continue;
+    }
+    ETCFS_TRY(auto parts, source_.sums->separate(file, placed));
+    for (auto part = parts.begin(); more && part != parts.end(); ++part) {
+      ETCFS_TRY(more, visit(std::move(*part)));
+    }
   }
   return more;
 }
@@ -53,7 +60,7 @@ Result<void> ExtentResolver::visit_kept(Ino in_base, const Visitor& visit) {
   }
 }
 
-Result<void> ExtentResolver::visit_changed(const std::string& key, const Visitor& visit) {
+Result<void> ExtentResolver::visit_changed(Ino file, const std::string& key, const Visitor& visit) {
   std::uint64_t end = 0;  // of the last piece
   return source_.changes->scan(key + '/', [&](const TableReader::Record& record) -> Result<bool> {
     const std::string_view digits = record.key.substr(record.key.rfind('/') + 1);
@@ -67,7 +74,7 @@ Result<void> ExtentResolver::visit_changed(const std::string& key, const Visitor
         return Err(Reason::kCorrupt, "an extent has no source");
       if (piece.unwritten() || piece.file_block < std::exchange(end, piece.file_end()))
         return Err(Reason::kCorrupt, "the extents of a file are invalid");
-      ETCFS_TRY(const bool more, place(piece, visit));
+      ETCFS_TRY(const bool more, place(file, piece, visit));
       if (!more) return false;
     }
     return true;

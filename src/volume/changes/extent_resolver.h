@@ -13,13 +13,13 @@ class ExtentResolver {
   explicit ExtentResolver(const ChangeSource& source) : source_(source) {}
 
   Result<void> visit_kept(Ino in_base, const Visitor& visit);
-  // `key` is that of an inode in the changes.
-  Result<void> visit_changed(const std::string& key, const Visitor& visit);
+  // `key` is that of the inode `file` in the changes.
+  Result<void> visit_changed(Ino file, const std::string& key, const Visitor& visit);
 
  private:
   Result<void> open_lender(Ino ino);
   Result<const meta::Extent*> find(bool in_lender, std::uint64_t block);
-  Result<bool> place(const meta::Extent& piece, const Visitor& visit);
+  Result<bool> place(Ino file, const meta::Extent& piece, const Visitor& visit);
 
   const ChangeSource& source_;
   // The file of the base that was used last. It has no cursor if it does not exist.

@@ -6,10 +6,9 @@
 #include <string>
 #include <vector>
 
-#include "base/ids.h"
-#include "meta/schema/retention.h"
+#include "meta/schema/control.h"
 
-namespace etcfs::fs {
+namespace etcfs::volume {
 
 // The hour of each snapshot that the schedule has made. The numbers descend with time, which a
 // wrong clock does not change.
@@ -25,4 +24,8 @@ std::vector<SnapshotId> expired_snapshots(meta::Schedule schedule,
 
 std::string scheduled_name(std::uint64_t hour);  // auto-20261130T20Z
 
-}  // namespace etcfs::fs
+// Applies the counts of a kSetSchedule request. The counts that it omits return after `--off`, so
+// that resuming with one of them does not remove the snapshots of the others.
+void change_schedule(meta::Volume& volume, const meta::ControlRequest& request);
+
+}  // namespace etcfs::volume

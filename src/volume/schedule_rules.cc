@@ -1,12 +1,13 @@
-#include "fs/snapshots/schedule_rules.h"
+#include "volume/schedule_rules.h"
 
 #include <fmt/format.h>
 
 #include <algorithm>
 #include <ctime>
 #include <set>
+#include <utility>
 
-namespace etcfs::fs {
+namespace etcfs::volume {
 
 bool is_snapshot_due(meta::Schedule schedule, const ScheduledSnapshots& snapshots,
                      std::uint64_t hour) {
@@ -35,6 +36,18 @@ std::vector<SnapshotId> expired_snapshots(meta::Schedule schedule,
   return expired;
 }
 
+void change_schedule(meta::Volume& volume, const meta::ControlRequest& request) {
+  const auto over = [&request](meta::Schedule old) {
+    return meta::Schedule{request.hourly.value_or(old.hourly), request.daily.value_or(old.daily),
+                          request.weekly.value_or(old.weekly)};
+  };
+  const bool resumes = !volume.schedule.active() && over({}).active();
+  if (volume.schedule.active() && request.hourly == 0U && request.daily == 0U &&
+      request.weekly == 0U)
+    volume.paused_schedule = volume.schedule;
+  volume.schedule = over(resumes ? std::exchange(volume.paused_schedule, {}) : volume.schedule);
+}
+
 std::string scheduled_name(std::uint64_t hour) {
   const auto seconds = static_cast<std::time_t>(hour * 3600);
   std::tm parts{};
@@ -43,4 +56,4 @@ std::string scheduled_name(std::uint64_t hour) {
                      parts.tm_mday, parts.tm_hour);
 }
 
-}  // namespace etcfs::fs
+}  // namespace etcfs::volume

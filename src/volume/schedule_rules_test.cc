@@ -1,10 +1,10 @@
-#include "fs/snapshots/schedule_rules.h"
+#include "volume/schedule_rules.h"
 
 #include <gtest/gtest.h>
 
 #include "meta/schema/volumes.h"
 
-namespace etcfs::fs {
+namespace etcfs::volume {
 namespace {
 
 constexpr std::uint64_t kMonday = 498'888;  // 2026-11-30T00Z
@@ -29,6 +29,19 @@ struct ScheduledVolume {
   std::uint64_t next = meta::kFirstSnapshot.v;
 };
 using Hours = std::vector<std::uint64_t>;
+
+TEST(ScheduleRules, TheOtherCountsReturnWhenAScheduleResumes) {
+  meta::Volume volume{.schedule = {24, 7, 4}};
+  for (int times = 0; times < 2; ++times)
+    change_schedule(volume, {.hourly = 0, .daily = 0, .weekly = 0});
+  change_schedule(volume, {.hourly = 0});
+  EXPECT_FALSE(volume.schedule.active());
+  change_schedule(volume, {.hourly = 12, .weekly = 0});
+  EXPECT_EQ(volume.schedule, (meta::Schedule{12, 7, 0}));
+  change_schedule(volume, {.hourly = 0, .daily = 0});
+  change_schedule(volume, {.weekly = 1});
+  EXPECT_EQ(volume.schedule, (meta::Schedule{0, 0, 1}));
+}
 
 TEST(ScheduleRules, TheNameIsTheHourInUtc) {
   EXPECT_EQ(scheduled_name(kMonday + 20), "auto-20261130T20Z");
@@ -77,4 +90,4 @@ TEST(ScheduleRules, AScheduleThatIsOffKeepsEverything) {
 }
 
 }  // namespace
-}  // namespace etcfs::fs
+}  // namespace etcfs::volume

@@ -1,0 +1,17 @@
+// Carries a volume's schedule, quotas and storage settings to its copy, for a promotion.
+#pragma once
+
+#include "ctl/replication/site.h"
+#include "meta/schema/replication.h"
+#include "volume/catalog.h"
+
+namespace etcfs::ctl::replication {
+
+// Both functions block.
+Result<meta::replication::Settings> read_settings(const volume::Catalog& catalog,
+                                                  const meta::VolumeInfo& volume);
+// Applies each of the three groups that has changed at the source, so that the copy's own settings
+// stay until then. Returns a warning for each failure, and the next run tries again.
+std::vector<std::string> apply_settings(Site& copy, const meta::replication::Settings& settings);
+
+}  // namespace etcfs::ctl::replication
