@@ -600,9 +600,14 @@ TEST(Scrub, NamesTheSnapshotOnBadMedia) {
       return pass.findings.at(0).path;
     };
     EXPECT_EQ(only_path(), "/.etcfs-backups/snap/d/g");
-    const auto place =
-        meta::decode_freed(b.get(meta::VolumeKeys(b.keys).manifest_part(id, 0)).value);
-    b.c.disk().flip_bit(place->at(0).block + 1, 100);
+    const auto damage_copy = [&](std::uint64_t part) {
+      const auto place =
+          meta::decode_freed(b.get(meta::VolumeKeys(b.keys).manifest_part(id, part)).value);
+      b.c.disk().flip_bit(place->at(0).block + (part == 0 ? 1 : 0), 100);  // after the token
+    };
+    damage_copy(0);
+    EXPECT_EQ(only_path(), "/.etcfs-backups/snap/d/g");
+    for (const std::uint64_t part : {1, 2}) damage_copy(part);  // the pass has added the last one
     EXPECT_EQ(only_path(), "/.etcfs-backups/snap");
   });
 }
