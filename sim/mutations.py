@@ -642,6 +642,14 @@ REPLICATION_MUTATIONS = [
      "if (!intent || intent->record.volume != id) break;", "break;", "APromotionTakes"),
 ]
 add_directed(REPLICATION_MUTATIONS, "volume_scenario_test Replication")
+add_directed([
+    ("copy: a changed file continues in a later snapshot", "src/fs/snapshots/successors.cc",
+     " || now->version != origin->version", "", "OnlyUnchangedFiles"),
+    ("copy: a carried snapshot is applied to the wrong base", "src/replica/receiver.cc",
+     "if (begin.chained) request", "if (false) request", "APipeThatEnds"),
+    ("copy: a reversal keeps no files", "src/replica/receiver.cc",
+     "request.discard = options_.discard;", "request.discard = true;", "AnInterruptedReversal"),
+], "volume_scenario_test ReplicationProtocol")
 
 # The list of full map chunks. The fifth field begins the name of the directed test in scenario_test.
 MAP_STORE, AUDIT = "src/block/space/free_map_store.cc", "src/cluster/scrub/blocks.cc"

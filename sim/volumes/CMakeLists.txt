@@ -1,7 +1,7 @@
 # Workloads and scenarios for volumes, quotas, snapshots and clones.
-add_library(etcfs_sim_volumes STATIC bed.cc bed_changes.cc file_history.cc file_ops.cc host.cc
-            monitor.cc workload.cc)
-target_link_libraries(etcfs_sim_volumes PUBLIC etcfs_sim_scenarios)
+add_library(etcfs_sim_volumes STATIC bed.cc bed_changes.cc bed_replication.cc file_history.cc file_ops.cc host.cc
+            monitor.cc sim_mount.cc workload.cc)
+target_link_libraries(etcfs_sim_volumes PUBLIC etcfs_sim_scenarios etcfs_replica)
 etcfs_unity(etcfs_sim_volumes 20)
 
 add_executable(volume_scenario_test changes_test.cc commands_test.cc faults_test.cc overwrite_test.cc replication_test.cc

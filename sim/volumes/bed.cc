@@ -409,6 +409,7 @@ void VolumeBed::finish() {
   for (TestSnapshot& snapshot : snapshots_)
     expect(verify(host(turn++ % hosts()), snapshot), snapshot.doomed || snapshot.volume->doomed,
            snapshot.name);
+  end_replication();
   end_holds_and_schedules();
   remove_everything();
   check_space_returned();

@@ -55,6 +55,14 @@ struct TestSnapshot {
   std::optional<Contents> contents;  // as first read
 };
 
+// A replicated copy in the root of the same filesystem.
+struct TestCopy {
+  std::string name;
+  TestVolume* source = nullptr;
+  Tick as_new_as = 0;  // the start of the last run that has succeeded
+  bool busy = false, promoted = false;
+};
+
 struct FileChange {
   // kAnnotate sets an extended attribute, and makes, renames and deletes a further link.
   enum class Kind { kWrite, kTruncate, kPreallocate, kZero, kPunch, kUnlink, kAnnotate };
@@ -87,10 +95,12 @@ class VolumeBed {
   std::size_t operations() const { return operations_; }
   std::deque<TestVolume>& volumes() { return volumes_; }  // the first is volume 0
   std::deque<TestSnapshot>& snapshots() { return snapshots_; }
+  std::deque<TestCopy>& copies() { return copies_; }
 
   // These only choose a name.
   TestVolume& new_volume();
   TestSnapshot& new_snapshot(TestVolume& volume);
+  TestCopy& new_copy(TestVolume& source);
 
   int create(Host& host, TestVolume& volume, meta::Amount limit = {});
   int clone(Host& host, TestVolume& volume, TestSnapshot& origin);  // which has been read
@@ -110,6 +120,12 @@ class VolumeBed {
   int roll_back(Host& host, TestSnapshot& target, bool keep);  // which has been read
   int rename(Host& host, TestVolume& volume, bool into_directory);
   int flatten(Host& host, TestVolume& volume);
+
+  // Runs the real sender and receiver, whose errors are ENOSPC or else EPROTO. See ReplicateRun.
+  int replicate(Host& sender, Host& receiver, TestCopy& copy, bool with_snapshots = false,
+                std::uint64_t cut_after = UINT64_MAX);
+  int promote(Host& host, TestCopy& copy);  // adds it to volumes()
+  int read_tree(Host& host, const std::string& path, Contents& contents);
 
   // Places or releases kTestHold on the snapshot, or on the volume if `snapshot` is 0.
   int hold(Host& host, VolumeId volume, SnapshotId snapshot, bool place);
@@ -154,6 +170,9 @@ class VolumeBed {
   std::shared_ptr<Life> life(const Host& host);
   void epoch_changed(const std::string& node);
   void fill_device(std::uint64_t free_per_arena);
+  void check_copy(const TestCopy& copy, const Contents& contents);
+  void check_carried(Host& host, const TestCopy& copy, const std::vector<std::string>& names);
+  void end_replication();
   void end_holds_and_schedules();
   void remove_everything();
   void check_clones_alone();  // after the removal of all snapshots
@@ -165,6 +184,7 @@ class VolumeBed {
   std::map<std::pair<NodeName, Epoch>, std::shared_ptr<Life>> lives_;
   std::deque<TestVolume> volumes_;
   std::deque<TestSnapshot> snapshots_;
+  std::deque<TestCopy> copies_;
   std::uint64_t empty_free_blocks_ = 0, empty_used_blocks_ = 0;
   Tick clock_ = 0;
   std::uint64_t tags_ = 0;

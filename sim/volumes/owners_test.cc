@@ -49,6 +49,28 @@ std::size_t begin_count(Scene& s, const Barrier& barrier) {
   return set;
 }
 
+TEST(OwnerQuota, ARecountAfterAnUpgradeAddsTheMetadata) {
+  SceneSetup setup = kRoomy;
+  setup.without_features = meta::kFeatureOwnerMetadata;
+  play(setup, [](Scene& s) {
+    const auto root = [&s] {
+      return s.query(s.b, {.operation = meta::ControlOperation::kListOwners, .volume = s.volume.id})
+          .owners.at(0);
+    };
+    s.ok(s.limit_owner(s.a, s.volume, kRoot, {.inodes = 100}));
+    set_features(s.cluster(), meta::kKnownFeatures);
+    s.ok(s.change(s.b, s.volume, {.kind = Kind::kAnnotate}));
+    EXPECT_EQ(std::pair(root().metadata, root().metadata_limit), std::pair(0L, 0L));
+    const auto recount = s.begin([&s] { return s.recount_owners(s.a, s.volume); });
+    for (std::size_t file = 1; file < 4; file++)
+      s.ok(s.change(s.b, s.volume, {.kind = Kind::kAnnotate, .file = file}));
+    s.ok(s.join(recount));
+    EXPECT_GE(root().metadata, 320 * root().usage.inodes);
+    EXPECT_EQ(root().metadata_limit, (256 + 400) * 1024);
+    s.cluster().check_image();
+  });
+}
+
 TEST(OwnerQuota, ThreeNodesUseTheWholeLimitOfAUser) {
   play({.nodes = 3, .device_bytes = 64 * kMiB}, [](Scene& s) {
     s.ok(s.limit_owner(s.b, s.volume, kRoot, {.blocks = 60}));

@@ -6,6 +6,7 @@
 #include "fs/filesystem.h"
 #include "sim/volumes/file_ops.h"
 #include "sim/volumes/scene.h"
+#include "sim/volumes/sim_mount.h"
 #include "volume/changes/writer.h"
 #include "volume/replicas.h"
 #include "volume/stored_manifest.h"
@@ -13,7 +14,7 @@
 namespace etcfs::sim {
 namespace {
 
-// Does what `etcfsctl volume replicate` does, from the scene's volume to a copy beside it.
+// Sends the requests of a receiver one by one, from the scene's volume to a copy beside it.
 class ReplicaLink {
  public:
   using Operation = meta::ControlOperation;
@@ -172,6 +173,108 @@ TEST(Replication, APromotedCopyAdoptsFilesThatShareNoSumBlock) {
         EXPECT_EQ(e.sums.empty(), !has_sums);
     s.cut_power(1s);
     EXPECT_EQ(link.shown(s.a), link.staged);
+  });
+}
+
+// Repeats `run` with a pipe that ends later and later, until it succeeds. Returns the failures.
+unsigned cut_ever_later(const std::function<int(std::uint64_t)>& run) {
+  unsigned failures = 0;
+  for (std::uint64_t bytes = 0; run(bytes) != 0 && failures < 200; bytes += 40 + bytes / 3)
+    ++failures;
+  EXPECT_LT(failures, 200U);
+  return failures;
+}
+
+TEST(ReplicationProtocol, APipeThatEndsAnywhereLeavesAWholeCopy) {
+  play({.device_bytes = 16 * kMiB}, [](Scene& s) {
+    TestCopy& copy = s.new_copy(s.volume);
+    s.ok(s.replicate(s.a, s.b, copy));
+    const Contents before = *s.snapshot(s.a, s.volume).contents;
+    s.write(s.b, s.volume, 1, 6);
+    const Contents after = *s.snapshot(s.a, s.volume).contents;
+    const unsigned failures = cut_ever_later([&](std::uint64_t bytes) {
+      const int error = s.replicate(s.a, s.b, copy, /*with_snapshots=*/true, bytes);
+      Contents shown;
+      s.ok(s.read_tree(s.a, copy.name, shown));
+      EXPECT_TRUE(shown == after || (error != 0 && shown == before)) << bytes;
+      return error;
+    });
+    EXPECT_GT(failures, 10U);
+    for (const TestSnapshot& snapshot : s.snapshots()) {
+      Contents carried;
+      s.ok(s.read_tree(s.b, copy.name + "/.snapshots/" + snapshot.name, carried));
+      EXPECT_TRUE(carried == *snapshot.contents);
+    }
+    s.ok(s.promote(s.b, copy));
+  });
+}
+
+TEST(ReplicationProtocol, AnInterruptedReversalKeepsTheFilesOfTheOldSource) {
+  play({.device_bytes = 16 * kMiB}, [](Scene& s) {
+    TestVolume& source = s.new_volume();
+    s.ok(s.create(s.a, source));
+    s.write(s.a, source, 0, 3);
+    TestCopy& copy = s.new_copy(source);
+    s.ok(s.replicate(s.a, s.b, copy));
+    s.write(s.a, source, 1, 2);
+    s.ok(s.promote(s.b, copy));
+    TestVolume& promoted = s.volumes().back();
+    s.write(s.b, promoted, 2, 4);
+    Contents old_files, new_files, found;
+    s.ok(s.read_tree(s.a, source.name, old_files));
+    s.ok(s.read_tree(s.a, promoted.name, new_files));
+    EXPECT_EQ(s.replicate(s.a, s.b, s.copies().emplace_back(TestCopy{copy.name, &source})), EPROTO);
+
+    ReplicateRun reversal{.source = promoted.id, .open = {source.name, 2, /*reverse=*/true}};
+    cut_ever_later([&](std::uint64_t bytes) {
+      reversal.cut_after = bytes;
+      const bool done = run_replication(s.cluster(), s.b, s.a, reversal).has_value();
+      s.ok(s.read_tree(s.b, source.name, found));
+      EXPECT_TRUE(found == new_files || (!done && found == old_files)) << bytes;
+      return done ? 0 : EPROTO;
+    });
+    unsigned kept = 0;
+    for (const auto& it : s.query(s.a, {.operation = meta::ControlOperation::kListSnapshots,
+                                       .volume = source.id,
+                                       .live_only = true})
+                              .snapshots) {
+      if (!it.record.name.starts_with("before-reversal-")) continue;
+      s.ok(s.read_tree(s.b, source.name + "/.snapshots/" + it.record.name, found));
+      kept += found == old_files;
+    }
+    EXPECT_EQ(kept, 1U);
+    for (std::size_t file = 0; file < new_files.size(); file++)
+      source.states[0].files[file] = FileHistory(new_files[file]);
+  });
+}
+
+TEST(ReplicationProtocol, OnlyUnchangedFilesOutlastTheirSnapshot) {
+  play({.device_bytes = 16 * kMiB}, [](Scene& s) {
+    s.write(s.a, s.volume, 1, 2);
+    TestCopy& copy = s.new_copy(s.volume);
+    s.ok(s.replicate(s.a, s.a, copy));
+    std::array<std::pair<Ino, fs::Handle>, 2> files;
+    EXPECT_TRUE(s.b.run("open", [&](fs::Filesystem& fs) -> Result<void> {
+      for (std::size_t n = 0; n < files.size(); n++) {
+        ETCFS_TRY(const Ino ino,
+                  resolve(fs, kRootIno, copy.name + "/" + std::string(kFileNames[n])));
+        ETCFS_TRY(const fs::OpenReply opened, fs.open({}, ino, O_RDONLY));
+        files[n] = {ino, opened.handle};
+      }
+      return {};
+    }));
+    for (int run = 0; run < 5; run++) {
+      s.write(s.a, s.volume, 1, 2);
+      s.ok(s.replicate(s.a, s.a, copy));
+    }
+    s.settle();
+    EXPECT_TRUE(s.b.run("read", [&](fs::Filesystem& fs) -> Result<void> {
+      EXPECT_TRUE(fs.read(files[0].first, files[0].second, 0, kBlockBytes, false));
+      const auto changed = fs.read(files[1].first, files[1].second, 0, kBlockBytes, false);
+      EXPECT_TRUE(!changed && changed.error() == Reason::kStale);
+      for (const auto& [ino, handle] : files) ETCFS_CHECK(fs.release(ino, handle, 0));
+      return {};
+    }));
   });
 }
 

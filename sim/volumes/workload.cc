@@ -111,6 +111,7 @@ class Workload {
     if (choice < 8 && volume.id != VolumeId{}) return retain(host, volume, snapshots);
     if (choice < 12 && volume.id != VolumeId{}) return limit_owner(host, volume);
     if (choice < 20 && volume.id != VolumeId{}) return reshape(host, volume, snapshots);
+    if (choice < 27 && volume.id != VolumeId{}) return replicate(host, volume, volumes.size() < 5);
     if (choice < 56) return change(host, volume);
     if (choice < 62) return judge("read", bed_.verify(host, volume), volume.doomed, {});
     if (choice < 70 && snapshots.size() < 4) return create_snapshot(host, volume);
@@ -122,6 +123,23 @@ class Workload {
       judge("resize", bed_.resize(host, volume, random_limit()), volume.doomed, {EDQUOT, EINVAL});
     else
       remove_volume(host, volume);
+  }
+
+  void replicate(Host& host, TestVolume& volume, bool may_promote) {
+    const auto copies =
+        all_that(bed_.copies(), [](auto& it) { return !it.promoted && !it.source->doomed; });
+    TestCopy& copy = copies.size() < 1 + below(2) ? bed_.new_copy(volume) : one_of(copies);
+    if (copy.busy) return;
+    if (copy.as_new_as != 0 && may_promote && below(4) == 0)
+      return judge("promote", bed_.promote(host, copy), false, {EDQUOT});
+    const bool cut = below(4) == 0;
+    const TestVolume& source = *copy.source;
+    const Tick rollback = source.last_rollback;
+    const int error = bed_.replicate(host, bed_.host(below(bed_.hosts())), copy, below(3) == 0,
+                                     cut ? below(below(2) == 0 ? 600 : 60'000) : UINT64_MAX);
+    const bool disturbed = cut || faulty_ || scarce_ || source.doomed || rollback == kNever ||
+                           source.last_rollback != rollback;
+    judge("replicate", error, false, {disturbed ? EPROTO : 0});
   }
 
   void reshape(Host& host, TestVolume& volume, std::vector<TestSnapshot*> targets) {

@@ -4,6 +4,7 @@
 
 #include "check/check.h"
 #include "meta/schema/features.h"
+#include "meta/schema/usage.h"
 
 namespace etcfs::check {
 namespace {
@@ -13,7 +14,9 @@ using OwnerKeyKind = meta::QuotaKey::Kind;
 Result<void> decode_owner_record(OwnerRecords& records, const std::string& text,
                                  const meta::QuotaKey& key, const std::string& value) {
   if (key.kind == OwnerKeyKind::kMark) {
-    ETCFS_TRY(records.counted, meta::decode_owner_mark(value));
+    ETCFS_TRY(const meta::OwnerMark mark, meta::decode_owner_mark(value));
+    records.counted = mark.counted;
+    records.metadata = mark.metadata;
   } else if (key.kind == OwnerKeyKind::kLimit) {
     ETCFS_TRY(const meta::Amount limit, meta::decode_owner_limit(value));
     records.limits[*key.id.owner] = limit;
@@ -44,7 +47,7 @@ std::map<VolumeId, volume::OwnerTally> tally_owners(const Image& image) {
   for (const auto& [ino, inode] : image.inodes) {
     if (!image.owner_records.contains(inode.volume)) continue;
     volume::OwnerTally& tally = tallies[inode.volume];
-    tally.add(inode);
+    tally.add(inode, image.inodes.xattr_usage(ino).all - meta::xattr_usage(inode));
     if (const auto chunks = image.external.find(ino); chunks != image.external.end())
       for (const auto& [start, extents] : chunks->second) tally.add_extents(inode, extents);
   }
@@ -67,7 +70,7 @@ std::string_view OwnerRecords::mark_problem(const meta::Job* job) const {
     return "the volume has the usage of owners, but no mark";
   if (counted && limits.empty()) return "the volume has a mark, but no limit of an owner";
   if (counted == false && job == nullptr) return "no job counts the volume's owners";
-  if (counted && job != nullptr && job->owners != meta::OwnerCounting::kStart)
+  if (counted && job != nullptr && job->owners != meta::OwnerMark{.metadata = metadata}.counting())
     return "the volume has a mark, but its job does not start the counting";
   return {};
 }
@@ -82,6 +85,8 @@ bool add_owner_record(Image& image, const std::string& key, const std::string& v
   image.features_used |= meta::kFeatureVolumes | meta::kFeatureOwnerQuota;
   if (!decode_owner_record(image.owner_records[parsed->id.volume], key, *parsed, value))
     image.add_undecodable(key, value);
+  if (image.owner_records[parsed->id.volume].metadata)
+    image.features_used |= meta::kFeatureOwnerMetadata;
   return true;
 }
 
@@ -91,11 +96,15 @@ std::optional<Finding> owner_usage_finding(const meta::QuotaKeys& keys, VolumeId
   const std::vector<meta::Owner> wrong = volume::differing_owners(stored, counted);
   if (wrong.empty()) return std::nullopt;
   const meta::Owner first = wrong.front();
+  const meta::Amount have = stored[first], want = counted[first];
+  if (have.blocks == want.blocks && have.inodes == want.inodes)
+    return Finding{Code::kOwnerUsage, keys.mark(id),
+                   fmt::format("the usage of {} is {} bytes of metadata, its files have {}",
+                               meta::owner_text(first), have.metadata, want.metadata)};
   return Finding{
       Code::kOwnerUsage, keys.mark(id),
       fmt::format("the usage of {} is {} blocks and {} inodes, its files have {} and {}{}",
-                  meta::owner_text(first), stored[first].blocks, stored[first].inodes,
-                  counted[first].blocks, counted[first].inodes,
+                  meta::owner_text(first), have.blocks, have.inodes, want.blocks, want.inodes,
                   wrong.size() == 1 ? "" : fmt::format(" ({} owners differ)", wrong.size()))};
 }
 
@@ -120,7 +129,8 @@ void check_owners(const Image& image, Findings& out) {
     if (!problem.empty())
       out.push_back({Code::kOwnerMark, keys.mark(id), std::string(problem)});
     else if (records.counted == true)
-      if (auto finding = owner_usage_finding(keys, id, records.usage(), tallies[id].sums()))
+      if (auto finding =
+              owner_usage_finding(keys, id, records.usage(), tallies[id].sums(records.metadata)))
         out.push_back(std::move(*finding));
   }
 }

@@ -16,6 +16,7 @@ struct OwnerRecords {  // of one volume
     meta::Amount amount;
   };
   std::optional<bool> counted;  // the mark
+  bool metadata = false;        // likewise
   volume::OwnerAmounts limits;
   std::map<std::string, Share> shares;  // the allowances and the usage, by key
 

@@ -7,6 +7,7 @@
 #include <string_view>
 #include <vector>
 
+#include "base/figures.h"
 #include "base/units.h"
 
 namespace etcfs::ctl {
@@ -49,8 +50,5 @@ class Table {
   std::vector<std::vector<std::string>> rows_;
 };
 
-std::string human_bytes(std::uint64_t bytes);   // "512 B", "16.0 MiB", "1.5 TiB"
-std::string utc(WallTime time);                 // "2026-11-30T20:47:16Z"
-std::string uuid_text(std::string_view bytes);  // 8-4-4-4-12, of 16 bytes
 
 }  // namespace etcfs::ctl

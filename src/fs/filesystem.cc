@@ -179,11 +179,11 @@ Result<void> Filesystem::stop() {
 
 Tree& Filesystem::tree_of(Ino ino) const {
   if (meta::in_snapshots(ino)) return volumes_->snapshot_tree;
-  return volumes_->live_tree;
+  return volumes_->copy_tree;
 }
 
 Result<Components*> Filesystem::for_change(Ino ino) const {
-  if (&tree_of(ino) != &volumes_->live_tree) return Reason::kReadOnly;
+  if (meta::in_snapshots(ino)) return Reason::kReadOnly;
   ETCFS_CHECK(impl_->access.may_use(ino));
   note_author(*impl_);
   return impl_.get();
@@ -194,9 +194,7 @@ Result<Entry> Filesystem::lookup(const Caller& caller, Ino parent, std::string_v
     ETCFS_TRY(const std::optional<Entry> entry, lookup_snapshots(parent));
     if (entry) return *entry;
   }
-  CopyTree& copies = volumes_->copy_tree;
-  if (copies.may_be_copy(parent)) return copies.lookup(caller, parent, name);
-  const Result<Entry> found = copies.corrected(tree_of(parent).lookup(caller, parent, name));
+  const Result<Entry> found = tree_of(parent).lookup(caller, parent, name);
   if (parent != kRootIno || name != meta::kBackupsName) return found;
   const bool absent = found ? found->ino == Ino{} : found.error() == Reason::kNotFound;
   return absent ? volumes_->snapshot_tree.enter_backups() : found;
@@ -208,19 +206,21 @@ Result<std::optional<Entry>> Filesystem::lookup_snapshots(Ino directory) {
 }
 
 Result<Entry> Filesystem::lookup_handle(Ino ino) {
-  return volumes_->copy_tree.corrected(tree_of(ino).lookup_handle(ino));
+  return tree_of(ino).lookup_handle(ino);
 }
 
 Result<Entry> Filesystem::lookup_parent(Ino directory) {
-  return volumes_->copy_tree.corrected(tree_of(directory).lookup_parent(directory));
+  return tree_of(directory).lookup_parent(directory);
 }
 
 void Filesystem::add_reference(Ino ino, Ino parent) { tree_of(ino).add_reference(ino, parent); }
 
-void Filesystem::forget(Ino ino, std::uint64_t lookups) { impl_->coherence.forget(ino, lookups); }
+void Filesystem::forget(Ino ino, std::uint64_t lookups) {
+  if (meta::in_snapshots(ino)) volumes_->successors.forget(ino);
+  impl_->coherence.forget(ino, lookups);
+}
 
 Result<AttrReply> Filesystem::getattr(Ino ino) {
-  if (volumes_->copy_tree.may_be_copy(ino)) return volumes_->copy_tree.getattr(ino);
   return tree_of(ino).getattr(ino);
 }
 
@@ -236,7 +236,6 @@ Result<AttrReply> Filesystem::setattr(const Caller& caller, Ino ino, const SetAt
 }
 
 Result<std::uint32_t> Filesystem::flags(Ino ino) {
-  ETCFS_TRY(ino, volumes_->copy_tree.content_of(ino));
   return tree_of(ino).flags(ino);
 }
 
@@ -352,15 +351,12 @@ Result<std::uint64_t> Filesystem::copy_range(const Caller& caller, const CopyRan
 
 Result<OpenReply> Filesystem::opendir(Ino ino) {
   const forward::Activity::Scope listing(impl_->activity, ino.family(), forward::Use::kLocal);
-  if (volumes_->copy_tree.may_be_copy(ino)) return volumes_->copy_tree.opendir(ino);
   return tree_of(ino).opendir(ino);
 }
 
 Result<void> Filesystem::readdir(Ino ino, Handle, std::uint64_t offset, bool plus,
                                  const DirFiller& fill) {
-  CopyTree& copies = volumes_->copy_tree;
-  if (copies.may_be_copy(ino)) return copies.readdir(ino, offset, plus, fill);
-  return tree_of(ino).readdir(ino, offset, plus, copies.corrected(fill));
+  return tree_of(ino).readdir(ino, offset, plus, fill);
 }
 
 Result<void> Filesystem::releasedir(Ino ino, Handle handle) {
@@ -381,12 +377,10 @@ void Filesystem::publish_metrics() { impl_->status.publish_metrics(); }
 
 Result<std::string> Filesystem::getxattr(Ino ino, std::string_view name) {
   if (auto reply = impl_->control.get(name)) return std::move(*reply);
-  ETCFS_TRY(ino, volumes_->copy_tree.content_of(ino));
   return tree_of(ino).getxattr(ino, name);
 }
 
 Result<std::string> Filesystem::listxattr(const Caller& caller, Ino ino) {
-  ETCFS_TRY(ino, volumes_->copy_tree.content_of(ino));
   return tree_of(ino).listxattr(caller, ino);
 }
 

@@ -1,5 +1,6 @@
-// Tree: the operations that change no file. A mount has two trees: LiveTree, and SnapshotTree for
-// everything in `.snapshots`. Filesystem documents the operations and chooses the tree.
+// Tree: the operations that change no file. A mount has two trees: CopyTree, which wraps LiveTree,
+// and SnapshotTree for everything in `.snapshots`. Filesystem documents the operations and chooses
+// the tree.
 #pragma once
 
 #include "fs/types.h"

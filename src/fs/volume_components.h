@@ -49,6 +49,7 @@ struct VolumeComponents {
   SnapshotViews views{{catalog, d.device, c.lease}};
   const ManifestServices manifest_services{catalog, d.stream, d.space, c.device, d.device};
   SnapshotRepairer repairer{manifest_services, views};
+  UnverifiedReader unverified{{catalog, c.device.reader(), views}};
   SnapshotFollower follower{{d.space, c.device, c.io, c.lifecycle, c.reader, c.forced_sync,
                              c.syncer, board, views, repairer, access, c.quota}};
   PinStore pins{{d.kv, d.guard, d.stream, c.reader, c.limits, catalog, c.guarded, board}};
@@ -86,16 +87,17 @@ struct VolumeComponents {
                     counter, snapshots, origins, scheduler, editor, loader, remover, read_only}};
   OverwriteSwitcher switcher{
       {d.space, c.device, d.locks, c.io, c.lifecycle, c.reader, catalog, c.escrow}};
-  VolumeService service{{d.super, d.stream, c.limits, editor, catalog, c.escrow, owners, c.runner,
-                         waits, creator, snapshots, holds, scheduler, loader, remover, changes,
-                         replicas, repairer, read_only}};
+  VolumeService service{{d.super,  d.stream, c.limits, editor,    catalog,    c.escrow,  owners,
+                         c.runner, waits,    creator,  snapshots, holds,      scheduler, loader,
+                         remover,  changes,  replicas, repairer,  unverified, read_only}};
   ControlSessions sessions{{c.lifecycle, service}};
   VolumeUsage usage{{d.kv, d.keys, c.lease, c.cache, c.escrow}};
   LockBudget lock_budget{{c.advisory, views, usage, c.status, c.limits}};
 
   LiveTree live_tree{c, usage};
+  Successors successors{{catalog, c.opens, views}};
   SnapshotTree snapshot_tree{{catalog, c.device.reader(), c.damage, c.lifecycle, c.opens,
-                              c.reply_cache, c.runner, views, live_tree}};
+                              c.reply_cache, c.runner, views, successors, copy_tree}};
   CopyTree copy_tree{{catalog, c.lease, c.access, board, views, live_tree, snapshot_tree}};
 };
 

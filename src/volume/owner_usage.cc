@@ -5,17 +5,25 @@
 namespace etcfs::volume {
 
 void OwnerTally::charge(const Owners& owners, meta::Amount amount) {
-  for (const meta::Owner owner : owners)
-    meta::add_usage(sums_[owner], {.blocks = amount.blocks, .inodes = amount.inodes});
+  for (const meta::Owner owner : owners) meta::add_usage(sums_[owner], amount);
 }
 
-void OwnerTally::add(const meta::Inode& inode) {
+OwnerAmounts OwnerTally::sums(bool with_metadata) const {
+  OwnerAmounts sums = sums_;
+  if (!with_metadata)
+    for (auto& [owner, amount] : sums) amount.metadata = 0;
+  return sums;
+}
+
+void OwnerTally::add(const meta::Inode& inode, std::int64_t omitted) {
   charge(meta::owners_of(inode.uid, inode.gid),
-         {.blocks = meta::extent_usage(inode.extents).blocks, .inodes = 1});
+         {.blocks = meta::extent_usage(inode.extents).blocks,
+          .inodes = 1,
+          .metadata = meta::owned_metadata(inode) + omitted});
 }
 
 void OwnerTally::add_extents(const meta::Inode& inode, std::span<const meta::Extent> extents) {
-  charge(meta::owners_of(inode.uid, inode.gid), meta::extent_usage(extents));
+  charge(meta::owners_of(inode.uid, inode.gid), {.blocks = meta::extent_usage(extents).blocks});
 }
 
 void OwnerTally::add_record(const meta::Keys& keys, const meta::KeyValue& stored) {
@@ -26,7 +34,7 @@ void OwnerTally::add_record(const meta::Keys& keys, const meta::KeyValue& stored
     if (inode->external_extents) fragmented_[*ino] = meta::owners_of(inode->uid, inode->gid);
   } else if (const auto extents = keys.parse_extents(stored.key)) {
     if (const auto file = fragmented_.find(extents->ino); file != fragmented_.end())
-      charge(file->second, meta::record_usage(keys, stored));
+      charge(file->second, {.blocks = meta::record_usage(keys, stored).blocks});
   }
 }
 
@@ -39,8 +47,8 @@ std::vector<meta::Owner> differing_owners(const OwnerAmounts& a, const OwnerAmou
   return owners;
 }
 
-Result<OwnerAmounts> count_owners(const Catalog& catalog, VolumeId id, Revision at,
-                                  const std::function<Result<void>(std::uint64_t)>& on_inode) {
+Result<OwnerTally> count_owners(const Catalog& catalog, VolumeId id, Revision at,
+                                const std::function<Result<void>(std::uint64_t)>& on_inode) {
   ETCFS_TRY(const auto families, catalog.families(id, at));
   OwnerTally tally;
   std::uint64_t inodes = 0;
@@ -49,7 +57,7 @@ Result<OwnerAmounts> count_owners(const Catalog& catalog, VolumeId id, Revision 
       tally.add_record(catalog.tree_keys(), stored);
       return kind == "i" ? on_inode(++inodes) : Result<void>();
     }));
-  return tally.sums();
+  return tally;
 }
 
 Result<StoredOwnerUsage> stored_owner_usage(const Catalog& catalog, VolumeId id, Revision at) {

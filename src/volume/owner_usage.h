@@ -15,12 +15,13 @@ using OwnerAmounts = std::map<meta::Owner, meta::Amount>;
 // Adds up what each owner has.
 class OwnerTally {
  public:
-  void add(const meta::Inode& inode);  // with the extents that it contains
+  // With the extents that it contains, and the metadata of attributes that this copy omits.
+  void add(const meta::Inode& inode, std::int64_t omitted = 0);
   void add_extents(const meta::Inode& inode, std::span<const meta::Extent> extents);
   // An i/ record, or an x/ record after that of its inode. It ignores one that does not decode.
   void add_record(const meta::Keys& keys, const meta::KeyValue& stored);
 
-  const OwnerAmounts& sums() const { return sums_; }
+  OwnerAmounts sums(bool with_metadata) const;  // see meta::OwnerMark
 
  private:
   using Owners = std::array<meta::Owner, 2>;
@@ -35,8 +36,8 @@ std::vector<meta::Owner> differing_owners(const OwnerAmounts& a, const OwnerAmou
 
 // These block, and read at revision `at`, which is not 0. The first reads the volume's inodes and
 // extents, and tells `on_inode` how many inodes it has read.
-Result<OwnerAmounts> count_owners(const Catalog& catalog, VolumeId id, Revision at,
-                                  const std::function<Result<void>(std::uint64_t)>& on_inode);
+Result<OwnerTally> count_owners(const Catalog& catalog, VolumeId id, Revision at,
+                                const std::function<Result<void>(std::uint64_t)>& on_inode);
 struct StoredOwnerUsage {
   OwnerAmounts all, folded;
 };

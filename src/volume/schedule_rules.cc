@@ -20,18 +20,21 @@ bool is_snapshot_due(meta::Schedule schedule, const ScheduledSnapshots& snapshot
 
 // Only periods with a snapshot count, so an outage removes nothing.
 std::vector<SnapshotId> expired_snapshots(meta::Schedule schedule,
-                                          const ScheduledSnapshots& snapshots) {
+                                          const ScheduledSnapshots& snapshots, bool any_carried) {
   if (!schedule.active()) return {};
+  using Taken = std::pair<SnapshotId, std::uint64_t>;
+  std::vector<Taken> newest_first(snapshots.begin(), snapshots.end());
+  if (any_carried) std::ranges::stable_sort(newest_first, std::greater(), &Taken::second);
   std::set<SnapshotId> kept;
   for (const meta::SchedulePeriod& period : meta::kSchedulePeriods) {
     std::map<std::uint64_t, SnapshotId> first_in;
-    for (const auto& [id, hour] : snapshots)
+    for (const auto& [id, hour] : newest_first)
       if (first_in.size() < schedule.*period.count || first_in.contains(period.of(hour)))
         first_in[period.of(hour)] = id;
     for (const auto& [number, id] : first_in) kept.insert(id);
   }
   std::vector<SnapshotId> expired;
-  for (auto it = snapshots.rbegin(); it != snapshots.rend(); ++it)
+  for (auto it = newest_first.rbegin(); it != newest_first.rend(); ++it)
     if (!kept.contains(it->first)) expired.push_back(it->first);
   return expired;
 }

@@ -18,9 +18,11 @@ using ScheduledSnapshots = std::map<SnapshotId, std::uint64_t>;
 bool is_snapshot_due(meta::Schedule schedule, const ScheduledSnapshots& snapshots,
                      std::uint64_t hour);
 
-// Those that no count keeps, oldest first. A schedule that is off keeps all.
+// Those that no count keeps, oldest first. A schedule that is off keeps all. Replication carries
+// snapshots in any order, so with `any_carried` their hours tell their age.
 std::vector<SnapshotId> expired_snapshots(meta::Schedule schedule,
-                                          const ScheduledSnapshots& snapshots);
+                                          const ScheduledSnapshots& snapshots,
+                                          bool any_carried = false);
 
 std::string scheduled_name(std::uint64_t hour);  // auto-20261130T20Z
 

@@ -89,5 +89,11 @@ TEST(ScheduleRules, AScheduleThatIsOffKeepsEverything) {
   EXPECT_EQ(volume.hours(), (Hours{4, 5}));
 }
 
+TEST(ScheduleRules, CarriedSnapshotsExpireByTheirHours) {
+  // Replication has sent the newest one first, so it has the highest number.
+  const ScheduledSnapshots taken{{SnapshotId{9}, 102}, {SnapshotId{8}, 101}, {SnapshotId{7}, 100}};
+  EXPECT_EQ(expired_snapshots({.hourly = 2}, taken, true), std::vector{SnapshotId{7}});
+}
+
 }  // namespace
 }  // namespace etcfs::volume

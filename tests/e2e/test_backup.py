@@ -222,7 +222,10 @@ class Commands(BackupCase):
         (self.directory / "notes.etcfs").write_text("EtcFSbk1, but no backup")
         elsewhere = self.backup(to=self.bed.dir / "elsewhere")
         first, second = self.backup(), self.backup()
+        planned = self.report("backup", self.a, self.directory, "--keep", "2", "--dry-run")
         third = self.backup("--keep", "2")
+        for field in ("removed_snapshots", "removed_files"):
+            self.assertEqual(third[field], planned[field])
         self.assertEqual([first["snapshot"], elsewhere["snapshot"]], third["removed_snapshots"])
         self.assertEqual(([first["file"]], 2), (third["removed_files"], third["retained"]))
         self.assertEqual({second["file"], third["file"], str(self.directory / "notes.etcfs")},

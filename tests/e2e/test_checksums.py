@@ -46,7 +46,9 @@ class Damage(TwoSites):
         return extent["device_block"] + block - extent["file_block"]
 
     def flip(self, path, block):
-        place = self.device_block(path, block)
+        return self.flip_block(self.device_block(path, block))
+
+    def flip_block(self, place):
         with mmap.mmap(-1, BLOCK) as buffer, open(os.open(self.bed.device, os.O_RDWR | os.O_DIRECT)) as device:
             os.preadv(device.fileno(), [buffer], place * BLOCK)
             buffer[100] ^= 4
@@ -164,7 +166,9 @@ class Checksums(Damage):
     def test_salvage(self):
         data, path, output = bytearray(self.put("file", 2 * MIB)), self.volume / "file", self.scratch("saved")
         overwrite(path, 9 * MIB, b"x" * 200)
+        flipped = data.ljust(9 * MIB, b"\0") + b"x" * 200
         for block in (0, 300, 301, 9 * 256):
+            flipped[block * BLOCK + 100] ^= 4
             self.flip(path, block)
         self.expect_error("b", DAMAGED)
         report = self.report("salvage", self.seen / "file", output, status=1)
@@ -176,6 +180,11 @@ class Checksums(Damage):
         self.assertEqual(data.ljust(9 * MIB + 200, b"\0"), output.read_bytes())
         self.assertLess(output.stat().st_blocks * 512, 3 * MIB)
         self.assertIn("not a regular file", self.ctl("salvage", self.volume, self.scratch("no"), status=3).stderr)
+        self.ctl("snapshot", "create", self.volume, "s")
+        for number, damaged in enumerate((self.seen / "file", self.seen / ".snapshots/s/file")):
+            report = self.report("salvage", "--unverified", damaged, raw := self.scratch(f"raw{number}"), status=1)
+            self.assertEqual(report["damaged_bytes"], report["unverified_bytes"])
+            self.assertEqual(flipped, raw.read_bytes())
         self.assertIn("copied all", self.ctl("salvage", output, self.volume / "whole").stdout)
 
     def test_a_change_of_the_overwrite_mode(self):

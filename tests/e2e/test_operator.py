@@ -127,6 +127,7 @@ class Operator(CtlCase):
         self.ctl("fenced", *config, "node-c", "--yes")
         self.refused("nothing was done", "destroy", *config, typed="yes\n")
         self.refused("nothing was done", "destroy", *config, "--yes", "--device", self.bed.device)
+        self.assertEqual(1, self.report("destroy", *config, "--dry-run")["inodes"])
         self.assertTrue(self.report("destroy", *config, typed="tes\n")["identity_erased"])
         self.refused("has no filesystem 'tes' (it has: test)", "destroy", *config, "--yes")
         self.ctl("mkfs", *config, "--device", device)

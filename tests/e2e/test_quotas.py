@@ -93,7 +93,8 @@ class Quotas(VolumeCase):
         self.assertIsNone(as_user(ANN, os.link, self.on_a / "first", self.on_a / "link"))
         self.assertIsNone(as_user(BOB, overwrite, self.on_a / "other", bytes(2 * MIB)))
         self.assertEqual({"kind": "user", "id": ANN, "name": None, "used_bytes": MIB, "limit_bytes": MIB,
-                          "used_inodes": 3, "limit_inodes": 3}, self.owners()["user", ANN])
+                          "used_inodes": 3, "limit_inodes": 3, "metadata_bytes": 1088, "metadata_limit_bytes": 268 << 10},
+                         self.owners()["user", ANN])
         self.assertEqual([["KIND", "ID", "USED", "SIZE LIMIT", "INODES", "INODE LIMIT", "NAME"],
                           ["user", str(ANN), "1.0 MiB", "1.0 MiB", "3", "3", "-"],
                           ["group", "0", "0 B", "-", "1", "-", "root"]],
@@ -107,6 +108,26 @@ class Quotas(VolumeCase):
         self.assertEqual({}, Records(self.bed).read("own"))
         self.assertIsNone(as_user(ANN, overwrite, self.on_b / "more", bytes(MIB)))
         self.assert_exact()
+
+    def test_the_metadata_of_an_owner_has_a_limit(self):
+        def link_until_refusal(path):
+            for count in range(5000):
+                if (error := outcome(os.link, path, f"{path}-{count}")) is not None:
+                    return count, error
+
+        self.limit("user", ANN, "--size", "1M", "--inodes", "10")
+        as_user(ANN, overwrite, self.on_a / "file", b"x")
+        limit = self.owners()["user", ANN]["metadata_limit_bytes"]
+        self.assertEqual((256 + 10 * 4) << 10, limit)
+        self.assertEqual(((limit - 320) // 128, "EDQUOT"), as_user(ANN, link_until_refusal, self.on_b / "file"))
+        self.assertEqual("EDQUOT", as_user(ANN, outcome, os.setxattr, self.on_a / "file", "user.a", bytes(200)))
+        self.assertEqual("EDQUOT", as_user(ANN, outcome, os.symlink, "x", self.on_a / "link"))
+        self.assertIn("of metadata", self.ctl("quota", "report", self.on_a).stderr)
+        as_user(BOB, overwrite, self.on_a / "other", b"x")
+        self.assertEqual("EDQUOT", outcome(os.chown, self.on_a / "other", ANN, -1))
+        os.chown(self.on_a / "file", CAROL, -1)
+        as_user(ANN, os.symlink, "x", self.on_b / "link")
+        self.assertEqual(321, self.owners()["user", ANN]["metadata_bytes"])
 
     def test_a_limit_is_set_while_both_nodes_write(self):
         done, stop = Counters(2), Counters(1)

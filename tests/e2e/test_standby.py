@@ -81,6 +81,72 @@ class Standby(TwoSites):
         self.ctl("volume", "resize", self.volume, "--size=5M")
         self.assertNotEqual(name, self.replicate(self.volume, self.copy)["snapshot"])
 
+    def test_readers_outlast_runs_that_change_other_files(self):
+        names = {f"{number:0200}" for number in range(400)}  # several replies of one listing
+        for directory in ("same", "changing"):
+            (self.volume / directory / "sub").mkdir(parents=True)
+            for name in names:
+                (self.volume / directory / name).touch()
+        (self.volume / "changing/sub/file").write_bytes(data := os.urandom(MIB))
+        self.run_times(1, "--keep=1")
+        seen = self.b / "copy"
+        directory = os.open(seen / "changing", os.O_RDONLY)
+        self.addCleanup(os.close, directory)
+        with open(seen / "changing/sub/file", "rb", buffering=0) as file, os.scandir(seen / "same") as same, \
+                os.scandir(seen / "changing") as changing:
+            first, numbers = next(same).name, [os.fstat(fd).st_ino for fd in (directory, file.fileno())]
+            next(changing)
+            for run in range(3):
+                (self.volume / f"a{run}").mkdir()
+                (self.volume / "changing" / f"new{run}").touch()
+                self.run_times(1)
+                self.eventually(1, lambda: len(self.report("snapshot", "list", self.a)["snapshots"]))
+                self.assertEqual(data[run * 300_000:][:300_000], file.read(300_000))
+            self.assertEqual(numbers, [os.fstat(fd).st_ino for fd in (directory, file.fileno())])
+            self.assertEqual(sorted({*names, "sub"}), sorted([first, *(entry.name for entry in same)]))
+            self.assert_errno(errno.ESTALE, list, changing)
+        self.assertEqual({*names, "sub", "new0", "new1", "new2"}, set(os.listdir(directory)))
+        self.assertEqual(MIB, os.stat("sub/file", dir_fd=directory).st_size)
+
+    def test_the_snapshots_of_the_source_are_carried(self):
+        def listed(volume):
+            return {snapshot["name"]: (snapshot["created"], everything(volume / ".snapshots" / snapshot["name"]))
+                    for snapshot in self.report("snapshot", "list", volume)["snapshots"]
+                    if not snapshot["name"].startswith("replica-") and not snapshot["removed"]}
+
+        (self.volume / "old").write_bytes(os.urandom(2 * MIB))
+        for name in ("first", "it's second"):
+            (self.volume / name).write_text(name)
+            self.ctl("snapshot", "create", self.volume, name)
+        self.ctl("volume", "rollback", self.volume, "first", "--discard", "--yes")
+        (self.volume / "old").unlink()
+        self.ctl("snapshot", "schedule", self.volume, "--weekly=1")
+        sent = self.run_times(1, "--snapshots")
+        self.assertEqual((3, listed(self.volume)), (len(sent["sent_snapshots"]), listed(self.b / "copy")))
+        self.assertLess(sent["data_bytes"], 3 * MIB, "two snapshots share the large file")
+        self.assertEqual(everything(self.volume), everything(self.copy))
+        self.ctl("snapshot", "remove", self.volume, "it's second")
+        self.ctl("snapshot", "create", self.volume, "third")
+        self.assertEqual(["third"], self.replicate(self.volume, self.copy, "--snapshots")["sent_snapshots"])
+        self.assertEqual({*listed(self.volume), "it's second"}, set(listed(self.copy)))
+        self.ctl("volume", "promote", self.copy, "it's second")
+        self.assertEqual(["first", "it's second", "old"], sorted(os.listdir(self.copy)))
+
+    def test_a_dry_run_names_what_a_run_removes(self):
+        self.assertIn("everything", self.ctl("volume", "replicate", self.volume, self.copy, "--dry-run").stdout)
+        self.assertEqual(([], []), (os.listdir(self.a), self.snapshots(self.volume)))
+        self.run_times(3, "--keep=3")
+        self.assertIn("first on ", self.link(self.copy)["peer_name"])
+        before = self.snapshots(self.copy)
+        planned = self.replicate(self.volume, self.copy, "--keep=2", "--dry-run")["removed_snapshots"]
+        self.assertEqual((2, before), (len(planned), self.snapshots(self.copy)))
+        self.assertCountEqual(planned, self.run_times(1, "--keep=2")["removed_snapshots"])
+        self.ctl("volume", "promote", self.copy)
+        self.refused("has been promoted", "volume", "replicate", self.volume, self.copy, "--dry-run")
+        said = self.ctl("volume", "replicate", self.copy, self.volume, "--reverse", "--discard", "--dry-run").stdout
+        self.assertEqual((1, 2), (said.count("would discard"), said.count("would remove the received")))
+        self.assertEqual("source", self.link(self.volume)["role"])
+
     def test_a_transfer_above_the_limit_is_refused_before_its_data(self):
         self.run_times(1)
         before = everything(self.copy)

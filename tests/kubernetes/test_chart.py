@@ -199,7 +199,7 @@ class Templates(ChartTest):
             container = pod["containers"][0]
             self.assertLessEqual({m["name"] for m in container["volumeMounts"]}, {v["name"] for v in pod["volumes"]})
             *command, via, source, destination = map(expand, container["command"])
-            self.assertEqual(command, ["etcfsctl", "volume", "replicate", "--keep=2"])
+            self.assertEqual(command, ["etcfsctl", "volume", "replicate"])
             self.assertRegex(via, r"^--via=ssh -i /ssh/ssh-privatekey .* -p 22 'root@standby'$")
             self.assertEqual((source.partition("/mnt/")[2], destination), ("volumes/a $(b)", "/mnt/standby/web"))
         self.assertEqual(self.render({"replication": None}).keys(), self.render({}).keys())

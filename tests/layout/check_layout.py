@@ -28,7 +28,8 @@ import re
 import sys
 import tempfile
 
-ORDER = ("base", "input", "rt", "meta", "block", "os", "volume", "check", "peer", "cluster", "fs", "fuse", "daemon")
+ORDER = ("base", "input", "rt", "meta", "block", "os", "volume", "replica", "check", "peer", "cluster", "fs", "fuse",
+         "daemon")
 LEAVES = {"ctl": "fs", "csi": "fs"}  # a leaf and the last folder that it may use
 
 FS_ORDER = ("permissions", "durability", "lifecycle", "cache", "store", "quota", "file", "damage", "open", "kernel",

@@ -15,14 +15,13 @@ from testbed.workers import opened
 from worker import Worker
 
 MOST_KEPT = 5
+REPLICATED = "replicated-"  # the names of the replicator's volumes begin with this
 
 
-class Keeper(Worker):
-    area = "vol"
+class Commander(Worker):
+    """A worker that runs etcfsctl."""
 
-    def __init__(self, state):
-        super().__init__(state, "keeper")
-        self.snapshots, self.clones = {}, {}  # path from the root -> digest
+    interruptions = ""  # further alternatives for the pattern of such messages
 
     def path(self, *names):
         return self.state.path(self.node, *names)
@@ -39,13 +38,21 @@ class Keeper(Worker):
         self.log(f"{' '.join(map(str, args))}: {done.returncode} {done.stderr.strip()}")
         if done.returncode == 0:
             return done.stdout
-        causes = {"may or may not be done|was aborted": errno.EINTR,
+        causes = {"may or may not be done|was aborted" + self.interruptions: errno.EINTR,
                   "space|full": errno.ENOSPC, "limit": errno.EDQUOT, "": errno.EPROTO}
         raise OSError(next(code for pattern, code in causes.items() if re.search(pattern, done.stderr)),
                       f"etcfsctl {args[0]} {args[1]}: {done.stderr.strip()}")
 
     def do(self, operation, *args):
         return self.attempt(operation, *args, expected=[errno.EINTR])
+
+
+class Keeper(Commander):
+    area = "vol"
+
+    def __init__(self, state):
+        super().__init__(state, "keeper")
+        self.snapshots, self.clones = {}, {}  # path from the root -> digest
 
     def step(self):
         pick, known = self.random, {**self.snapshots, **self.clones}
@@ -125,11 +132,12 @@ class Keeper(Worker):
     def remove_forgotten(self):
         """Also removes what interrupted commands have made."""
         for volume in json.loads(self.ctl("volume", "list", self.path(), "--json"))["volumes"]:
-            if (name := volume["name"]) not in ("vol", *self.clones) and not volume["removing"]:
+            if (name := volume["name"]) not in ("vol", *self.clones) and not volume["removing"] \
+                    and not name.startswith(REPLICATED):
                 self.snapshots = {path: value for path, value in self.snapshots.items()
                                   if not path.startswith(name + "/")}
                 self.ctl("volume", "remove", self.path(), name, "--yes", "--force")
         known = set(map(os.path.basename, self.snapshots))
         for snapshot in json.loads(self.ctl("snapshot", "list", self.path(), "--json"))["snapshots"]:
-            if snapshot["name"] not in known and not snapshot["removed"]:
+            if re.fullmatch(r"s\d+", snapshot["name"]) and snapshot["name"] not in known and not snapshot["removed"]:
                 self.ctl("snapshot", "remove", self.path(), "--id", snapshot["id"])

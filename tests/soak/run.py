@@ -26,6 +26,7 @@ import testbed
 from audit import Audit
 from keeper import Keeper
 from logs import LogWatcher
+from replicator import Replicator
 from state import AREAS, NODES, STUCK_S, State, now
 from testbed import poll, workers
 
@@ -49,7 +50,8 @@ class Soak:
         self.programs += [failover.Pair(state, *kind, AREAS[i % 2]) for i, kind in enumerate(failover.KINDS)]
         board = sharers.Board()
         self.programs += [sharers.Sharer(state, node, board) for node in NODES]
-        self.workers = [*(editor.Editor(state, i) for i in range(editor.EDITORS)), Keeper(state), *self.programs]
+        self.workers = [*(editor.Editor(state, i) for i in range(editor.EDITORS)), Keeper(state), Replicator(state),
+                        *self.programs]
         self.faults = faults.Faults(state, self.workers, args.faults)
         self.watcher = LogWatcher(state)
         self.audit = None

@@ -152,7 +152,8 @@ replication:
     port: 22
     existingSecret: "" # with the keys ssh-privatekey and known_hosts
   schedule: "*/5 * * * *"
-  keep: 2 # received snapshots of each copy
+  keep: 0 # received snapshots of each copy; 0 leaves the copy's own number, which is 2 at first
+  snapshots: false # also send the volume's own snapshots
   deadlineSeconds: 21600 # ends a stuck Job; the next one continues its transfer
   resources:
     requests: {cpu: 100m, memory: 128Mi}

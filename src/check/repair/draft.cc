@@ -5,6 +5,7 @@
 
 #include "meta/paged_range.h"
 #include "meta/schema/features.h"
+#include "meta/schema/usage.h"
 
 namespace etcfs::repair {
 namespace {
@@ -145,6 +146,13 @@ void Draft::for_each_inode(const Visitor& visit) {
   }
   for (const Ino ino : edited)
     if (auto record = inodes_.at(ino)) visit(ino, *record);
+}
+
+// The inode gets its stored attributes back, but only the user's if its mode changes.
+std::int64_t Draft::omitted_metadata(Ino ino, const meta::Inode& inode) const {
+  const auto [all, user] = image_.inodes.xattr_usage(ino);
+  const bool keeps_all = all == user || image_.inodes.at(ino).mode == inode.mode;
+  return (keeps_all ? all : user) - meta::xattr_usage(inode);
 }
 
 std::optional<meta::Inode> Draft::inode(Ino ino) const {

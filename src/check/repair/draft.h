@@ -39,6 +39,8 @@ class Draft {
   void for_each_inode(const Visitor& visit);  // `visit` gets a copy, and may store or erase it
   std::optional<meta::Inode> inode(Ino ino) const;
   void store(Ino ino, std::optional<meta::Inode> inode);  // nullopt erases
+  // The usage of the attributes that such a copy lacks, and that the stored inode will have.
+  std::int64_t omitted_metadata(Ino ino, const meta::Inode& inode) const;
 
   // Visits the stored entries that stay, and the new ones.
   void for_each_entry(const std::function<void(Ino directory, std::string_view name)>& visit) const;

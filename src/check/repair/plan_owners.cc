@@ -18,17 +18,19 @@ class OwnerPass {
     remove_undecodable();
     if (image_.owner_records.empty()) return;
     std::map<VolumeId, volume::OwnerTally> tallies;
-    draft_.for_each_inode([&](Ino, const meta::Inode& inode) {
-      if (image_.owner_records.contains(inode.volume)) tallies[inode.volume].add(inode);
+    draft_.for_each_inode([&](Ino ino, const meta::Inode& inode) {
+      if (image_.owner_records.contains(inode.volume))
+        tallies[inode.volume].add(inode, draft_.omitted_metadata(ino, inode));
     });
     for (const auto& [id, records] : image_.owner_records) {
       if (volumes_.loading.contains(id)) continue;  // its job deletes the keys
       const bool exists = volumes_.volumes.contains(id);
-      if (exists && is_sound(id, records, tallies[id].sums())) continue;
+      const volume::OwnerAmounts counted = tallies[id].sums(records.metadata);
+      if (exists && is_sound(id, records, counted)) continue;
       volumes_.jobs.erase({meta::JobKind::kOwners, id});
       for (const auto& [key, share] : records.shares) erase(key);
       if (exists && !records.limits.empty())
-        rebuild(id, tallies[id].sums());
+        rebuild(id, counted, records.metadata);
       else
         remove(id, records);
     }
@@ -65,10 +67,10 @@ class OwnerPass {
            (records.counted != true || volume::differing_owners(records.usage(), counted).empty());
   }
 
-  void rebuild(VolumeId id, const volume::OwnerAmounts& counted) {
+  void rebuild(VolumeId id, const volume::OwnerAmounts& counted, bool metadata) {
     for (const auto& [owner, amount] : counted)
       draft_.change(Stage::kVolumes, keys_.folded_usage({id, owner}), meta::encode(amount));
-    draft_.change(Stage::kVolumes, keys_.mark(id), meta::encode_owner_mark(true));
+    draft_.change(Stage::kVolumes, keys_.mark(id), meta::encode(meta::OwnerMark{true, metadata}));
     report("rebuilt", id, fmt::format("recount the usage of {} users and groups", counted.size()));
   }
 

@@ -306,11 +306,7 @@ void plan_usage(Draft& draft) {
   draft.for_each_inode([&](Ino ino, const meta::Inode& inode) {
     meta::Amount& sum = counted[inode.volume];
     meta::add_usage(sum, meta::inode_usage(inode) + meta::extent_usage(inode.extents));
-    // The inode gets its stored attributes back, but only the user's if its mode changes.
-    const check::InodeTable& stored = draft.image().inodes;
-    const auto [all, user] = stored.xattr_usage(ino);
-    const bool keeps_all = all == user || stored.at(ino).mode == inode.mode;
-    sum.metadata += (keeps_all ? all : user) - meta::xattr_usage(inode);
+    sum.metadata += draft.omitted_metadata(ino, inode);
   });
   draft.for_each_entry([&](Ino directory, std::string_view name) {
     counted[records.owner_of(directory.family())].metadata += meta::entry_usage(name);

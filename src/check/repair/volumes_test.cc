@@ -125,7 +125,7 @@ struct RepairOwners : RepairVolumes {
     meta::Super super = *image().super;
     super.incompatible_features |= meta::kFeatureOwnerQuota;
     kvs[keys.super()] = encode(super);
-    kvs[mark] = meta::encode_owner_mark(true);
+    kvs[mark] = meta::encode(meta::OwnerMark{.counted = true});
     kvs[limit] = encode(meta::Amount{.blocks = 2});
     kvs[q.folded_usage(user)] = encode(meta::Amount{6, 2});
     kvs[q.usage(user, "a", Epoch{2})] = encode(meta::Amount{-2, 1});
@@ -153,7 +153,7 @@ TEST_F(RepairOwners, LeavesRightSumsAndARunningCountAlone) {
   };
   expect_unchanged();
   kvs.erase(q.folded_usage(group));
-  kvs[mark] = meta::encode_owner_mark(false);
+  kvs[mark] = meta::encode(meta::OwnerMark{});
   kvs[v.job(JobKind::kOwners, kVolume)] = encode(
       meta::Job{.owner = "c", .owner_epoch = Epoch{1}, .owners = meta::OwnerCounting::kStart});
   expect_unchanged();
@@ -171,7 +171,7 @@ TEST_F(RepairOwners, RecountsAfterEachLostOrUndecodableKey) {
     expect_repair("record-corrupt", key);
     expect_recounted();
   }
-  kvs[mark] = meta::encode_owner_mark(false);
+  kvs[mark] = meta::encode(meta::OwnerMark{});
   expect_repair("owner-mark", mark);
   expect_recounted();
 }

@@ -269,8 +269,8 @@ Result<void> VolumeAudit::recount_owners(VolumeId id) {
       ETCFS_CHECK(read_at(job_.families(kind, block.end, from), head.revision,
                           [&](const KeyValue& kv) { tally.add_record(job_.keys(), kv); }));
     }
-  if (const auto finding =
-          check::owner_usage_finding(keys, id, image.owner_records[id].usage(), tally.sums()))
+  if (const auto finding = check::owner_usage_finding(keys, id, image.owner_records[id].usage(),
+                                                      tally.sums(image.owner_records[id].metadata)))
     report_.add(*finding, Ino(id, 0));
   return {};
 }

@@ -1,7 +1,5 @@
 // etcfsctl backup. The order of its steps is in docs/format/backup.md.
-#include <fcntl.h>
 #include <fmt/format.h>
-#include <sys/file.h>
 
 #include <array>
 #include <csignal>
@@ -14,6 +12,7 @@
 #include "block/stamps/device_check.h"
 #include "block/uring_device.h"
 #include "ctl/backup/health.h"
+#include "ctl/backup/new_file.h"
 #include "ctl/backup/records.h"
 #include "ctl/backup/retention.h"
 #include "ctl/mkfs_device.h"
@@ -32,74 +31,7 @@ using Path = std::filesystem::path;
 struct BackupOptions {
   std::string device;
   std::uint64_t keep = 0;  // 0: all
-};
-
-// A file that gets its name only in commit(). A false result leaves its cause in errno.
-class NewFile {
- public:
-  NewFile() = default;
-  NewFile(const NewFile&) = delete;
-  ~NewFile() {
-    if (named_) ::unlink(partial_.c_str());
-  }
-
-  bool create(const Path& directory, const std::string& unique) {
-    partial_ = directory / ('.' + unique + ".partial");
-    directory_ = block::Fd(::open(directory.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC));
-    if (directory_.get() < 0) return false;
-    fd_ = block::Fd(::openat(directory_.get(), ".", O_TMPFILE | O_RDWR | O_CLOEXEC, 0600));
-    if (fd_.get() >= 0 || errno != EOPNOTSUPP) return fd_.get() >= 0;
-    fd_ = block::Fd(::open(partial_.c_str(), O_CREAT | O_EXCL | O_RDWR | O_CLOEXEC, 0600));
-    named_ = fd_.get() >= 0;
-    return named_;
-  }
-
-  int descriptor() const { return fd_.get(); }
-
-  bool append(std::string_view bytes) const {
-    while (!bytes.empty()) {
-      const ssize_t count = ::write(fd_.get(), bytes.data(), bytes.size());
-      if (count < 0) return false;
-      bytes.remove_prefix(static_cast<std::size_t>(count));
-    }
-    return true;
-  }
-
-  // Excludes others that pass the same `name`. A directory takes only shared byte-range locks, so
-  // each contender sets one and then looks for another's. Some network filesystems lock nothing.
-  bool try_lock_name(std::string_view name) const {
-    std::uint32_t byte = 0;
-    std::memcpy(&byte, block::sha256(name).data(), sizeof byte);
-    const auto call = [&](int command, short type) {
-      struct flock range = {.l_type = type, .l_whence = SEEK_SET, .l_start = byte, .l_len = 1};
-      return ::fcntl(directory_.get(), command, &range) == 0 ? range.l_type : F_UNLCK;
-    };
-    call(F_OFD_SETLK, F_RDLCK);
-    if (call(F_OFD_GETLK, F_WRLCK) == F_UNLCK) return true;
-    call(F_OFD_SETLK, F_UNLCK);
-    return false;
-  }
-
-  bool try_lock_directory() const {
-    return ::flock(directory_.get(), LOCK_EX | LOCK_NB) == 0 || errno != EWOULDBLOCK;
-  }
-
-  bool commit(const Path& path) {
-    const std::string self = fmt::format("/proc/self/fd/{}", fd_.get());
-    named_ = named_ ||
-             ::linkat(AT_FDCWD, self.c_str(), AT_FDCWD, partial_.c_str(), AT_SYMLINK_FOLLOW) == 0;
-    if (!named_ || ::fsync(fd_.get()) != 0 || ::rename(partial_.c_str(), path.c_str()) != 0)
-      return false;
-    named_ = false;
-    return true;
-  }
-
-  bool sync_directory() const { return ::fsync(directory_.get()) == 0 || errno == EINVAL; }
-
- private:
-  Path partial_;
-  block::Fd directory_, fd_;
-  bool named_ = false;  // partial_ exists
+  bool dry_run = false;
 };
 
 class IgnoreInterrupts {
@@ -139,6 +71,7 @@ class BackupCommand {
 
   int run() {
     if (const int status = open_device()) return status;
+    if (options_.dry_run) return preview();
     if (const int status = create_file()) return status;
     if (const int status = take_snapshot()) return status;
     examine();
@@ -175,6 +108,7 @@ class BackupCommand {
     const Result<void> right = opened ? block::verify_device(**opened, *super) : opened.error();
     if (!right) return c_.fail(fmt::format("{}: {}", device_path_, reason_text(right.error())));
     device_ = std::move(*opened);
+    header_.super = *super;
     return 0;
   }
 
@@ -382,6 +316,52 @@ class BackupCommand {
     return retention_.remove_files(path_.parent_path(), header_);
   }
 
+  // The new backup would have the lowest number, and count as one of --keep.
+  int preview() {
+    std::error_code error;
+    const Path target = std::filesystem::absolute(c_.common.operands.at(1), error);
+    const Path directory =
+        std::filesystem::is_directory(target, error) ? target : target.parent_path();
+    if (const int status = retention_.load()) return status;
+    if (options_.keep > 0) health_ = backup::examine(c_, nullptr, on_progress_);
+    progress_.clear();
+    if (options_.keep > 0 && health_.problem.empty()) {
+      if (const int status = retention_.remove_snapshots(options_.keep - 1)) return status;
+      if (const int status = retention_.remove_files(directory, header_)) return status;
+    }
+    if (Json json; c_.common.json) {
+      add_removals(json.begin_object().field("dry_run", true));
+      c_.out << json.end().text();
+      return 0;
+    }
+    c_.out << "would write a backup into " << escape_controls(directory.string()) << '\n';
+    if (!health_.problem.empty())
+      c_.out << "would keep the older backups, because " << escape_controls(health_.problem)
+             << '\n';
+    print_removals("would remove", "would keep");
+    return 0;
+  }
+
+  void add_removals(Json& json) const {
+    health_.problem.empty() ? json.null_field("problem") : json.field("problem", health_.problem);
+    json.begin_array("removed_snapshots");
+    for (const auto& [id, snapshot] : retention_.removed_snapshots()) json.item(snapshot.name);
+    json.end().begin_array("held_snapshots");
+    for (const std::string& name : retention_.held_snapshots()) json.item(name);
+    json.end().begin_array("removed_files");
+    for (const std::string& path : retention_.removed_files()) json.item(path);
+    json.end();
+  }
+
+  void print_removals(std::string_view removed, std::string_view kept) const {
+    for (const auto& [id, snapshot] : retention_.removed_snapshots())
+      c_.out << removed << " snapshot " << escape_controls(snapshot.name) << '\n';
+    for (const std::string& path : retention_.removed_files())
+      c_.out << removed << ' ' << escape_controls(path) << '\n';
+    for (const std::string& name : retention_.held_snapshots())
+      c_.out << kept << " snapshot " << escape_controls(name) << ", which has a hold\n";
+  }
+
   void report() const {
     const auto inodes = static_cast<std::uint64_t>(header_.snapshot.usage.inodes);
     const auto bytes = static_cast<std::uint64_t>(header_.snapshot.usage.blocks) * kBlockBytes;
@@ -392,25 +372,14 @@ class BackupCommand {
       json.field("file", path_.string()).field("file_bytes", file_bytes_);
       json.field("snapshot", name_).field("created", created);
       json.field("inodes", inodes).field("used_bytes", bytes).field("retained", retention_.count());
-      health_.problem.empty() ? json.null_field("problem") : json.field("problem", health_.problem);
-      json.begin_array("removed_snapshots");
-      for (const auto& [id, snapshot] : retention_.removed_snapshots()) json.item(snapshot.name);
-      json.end().begin_array("held_snapshots");
-      for (const std::string& name : retention_.held_snapshots()) json.item(name);
-      json.end().begin_array("removed_files");
-      for (const std::string& path : retention_.removed_files()) json.item(path);
-      c_.out << json.end().end().text();
+      add_removals(json);
+      c_.out << json.end().text();
       return;
     }
     c_.out << fmt::format("wrote {} ({}): filesystem '{}' as of {}, {} inodes and {}\n",
                           escape_controls(path_.string()), human_bytes(file_bytes_),
                           header_.fs_name, created, inodes, human_bytes(bytes));
-    for (const auto& [id, snapshot] : retention_.removed_snapshots())
-      c_.out << "removed snapshot " << escape_controls(snapshot.name) << '\n';
-    for (const std::string& path : retention_.removed_files())
-      c_.out << "removed " << escape_controls(path) << '\n';
-    for (const std::string& name : retention_.held_snapshots())
-      c_.out << "kept snapshot " << escape_controls(name) << ", which has a hold\n";
+    print_removals("removed", "kept");
     if (options_.keep == 0 && retention_.count() > 1)
       c_.out << retention_.count()
              << " backups now hold space on the device; --keep N removes older ones\n";
@@ -427,11 +396,11 @@ class BackupCommand {
   const backup::OnProgress on_progress_ = [this](auto phase, auto done, auto total) {
     progress_.show(phase, done, total);
   };
-  backup::Retention retention_{c_, client_};
+  backup::Retention retention_{c_, client_, options_.dry_run};
   std::string device_path_;
   std::unique_ptr<block::UringDevice> device_;
   Path path_;
-  NewFile file_;
+  backup::NewFile file_;
   backup::Header header_;
   backup::Health health_;
   std::uint64_t file_bytes_ = 0;
@@ -461,7 +430,8 @@ Verb backup_verb() {
                    "and their files in this directory (default: keep all)",
                    [options](const std::string& text) { return parse_keep(text, options->keep); }},
                   text_option("--device", "PATH", options->device,
-                              "The shared device (default: that of the mount)")},
+                              "The shared device (default: that of the mount)"),
+                  dry_run_option(options->dry_run)},
       .positionals = {{.name = "MOUNTPOINT",
                        .help = "Where the filesystem is mounted",
                        .selects_mount = true},

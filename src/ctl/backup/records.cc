@@ -152,8 +152,9 @@ class Converter {
   Result<void> put_owners(VolumeId id, const Volume& of) {
     if (of.owner_limits.empty()) return {};
     const meta::QuotaKeys keys(keys_);
-    ETCFS_CHECK(put_(keys.mark(id), meta::encode_owner_mark(true)));
-    return volume::put_owner_records(keys, id, of.owner_limits, of.owners.sums(), put_);
+    const bool metadata = (header_.super.incompatible_features & meta::kFeatureOwnerMetadata) != 0;
+    ETCFS_CHECK(put_(keys.mark(id), meta::encode(meta::OwnerMark{true, metadata})));
+    return volume::put_owner_records(keys, id, of.owner_limits, of.owners.sums(metadata), put_);
   }
 
   // The manifest has dropped unwritten extents, so the rest may now fit into the inode.

@@ -45,7 +45,10 @@ int Retention::remove_snapshots(std::uint64_t keep, SnapshotId newest) {
     const meta::ControlRequest request{.operation = meta::ControlOperation::kRemoveSnapshot,
                                        .snapshot = id};
     Progress progress(c_.err);
-    const auto reply = call_with_progress(client_, request, progress);
+    const auto reply =
+        dry_run_
+            ? meta::ControlReply{.error = snapshot.holds.empty() ? 0 : reason_errno(Reason::kHeld)}
+            : call_with_progress(client_, request, progress);
     progress.clear();
     if (reply.error == reason_errno(Reason::kHeld)) {
       held_.insert(snapshot.name);
@@ -78,7 +81,7 @@ int Retention::remove_files(const std::filesystem::path& directory, const Header
     if (!std::filesystem::is_regular_file(entry->symlink_status(error))) continue;
     const Result<Header> other = header_of(entry->path());
     if (!other || !is_obsolete(*other, newest)) continue;
-    if (::unlink(entry->path().c_str()) != 0 && errno != ENOENT)
+    if (!dry_run_ && ::unlink(entry->path().c_str()) != 0 && errno != ENOENT)
       return c_.fail(
           fmt::format("cannot remove {}: {}", entry->path().string(), std::strerror(errno)));
     removed_files_.insert(entry->path());

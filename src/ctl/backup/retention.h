@@ -15,7 +15,9 @@ inline constexpr std::string_view kSnapshotLabel = "etcfsctl backup";
 
 class Retention {
  public:
-  Retention(const Context& context, volume::Client& client) : c_(context), client_(client) {}
+  // With `dry_run`, the functions only note what they would remove.
+  Retention(const Context& context, volume::Client& client, bool dry_run)
+      : c_(context), client_(client), dry_run_(dry_run) {}
 
   // Reads which backups exist. The other functions work on that state.
   int load();
@@ -39,6 +41,7 @@ class Retention {
 
   const Context& c_;
   volume::Client& client_;
+  const bool dry_run_;
   std::map<SnapshotId, meta::Snapshot> backups_, removed_;  // the numbers descend with time
   std::set<SnapshotId> existing_, complete_;
   std::set<std::string> held_, removed_files_;

@@ -5,7 +5,9 @@
 #include <unistd.h>
 
 #include <cerrno>
+#include <filesystem>
 
+#include "base/node_handle.h"
 #include "base/text.h"
 #include "block/block_set.h"
 #include "block/device.h"
@@ -19,8 +21,12 @@ constexpr int kSalvageIncomplete = 1, kSalvageFailed = 3;
 
 class Salvage {
  public:
-  Salvage(const Common& common, std::ostream& err)
-      : common_(common), from_(common.operands.at(0)), to_(common.operands.at(1)), progress_(err) {}
+  Salvage(const Common& common, bool unverified, std::ostream& err)
+      : common_(common),
+        wants_unverified_(unverified),
+        from_(common.operands.at(0)),
+        to_(common.operands.at(1)),
+        progress_(err) {}
 
   int run(std::ostream& out, std::ostream& err) {
     const Result<void> done = copy();
@@ -44,7 +50,36 @@ class Salvage {
     direct_ = block::Fd(::open(from_.c_str(), O_RDONLY | O_DIRECT | O_CLOEXEC));
     if (to_.empty() || to_ == "-") return invalid("OUTPUT must be the name of a new file");
     if (::lstat(to_.c_str(), &status) == 0) return invalid(in_quotes(to_) + " exists already");
+    if (wants_unverified_) ETCFS_CHECK(open_mount());
     return output_.open(to_);
+  }
+
+  // stat(2) shows another number for a file in a snapshot.
+  Result<void> open_mount() {
+    std::error_code error;
+    const std::filesystem::path file = std::filesystem::canonical(from_, error);
+    ETCFS_TRY(const MountedDirectory directory, resolve_directory(file.parent_path()));
+    NodeHandle handle;
+    int mount_id = 0;
+    if (::name_to_handle_at(input_.get(), "", handle.get(), &mount_id, AT_EMPTY_PATH) != 0)
+      return read_failure();
+    ino_ = Ino{handle.node()};
+    client_.emplace(directory.mountpoint);
+    return {};
+  }
+
+  // The block at this offset as the device has it. Empty if the device cannot read it.
+  Result<std::string_view> read_unverified(std::uint64_t at) {
+    if (at < raw_at_ || at >= raw_at_ + raw_.size()) {
+      meta::ControlReply reply =
+          client_->call({.operation = meta::ControlOperation::kReadUnverified,
+                         .part = {ino_, at >> kBlockShift}});
+      if (reply.error != 0 && reply.error != EIO && reply.error != ENOENT)
+        return invalid("cannot read unverified blocks: " + reply.message);
+      raw_ = std::move(reply.data);
+      raw_at_ = at;
+    }
+    return std::string_view(raw_).substr(at - raw_at_, kBlockBytes);
   }
 
   Result<void> copy() {
@@ -81,7 +116,14 @@ class Salvage {
     // If the whole mount or descriptor has failed, a seek fails too.
     if (errno != EIO || ::lseek(input_.get(), at, SEEK_DATA) < 0) return read_failure();
     const auto lost = std::min<std::uint64_t>(most, kBlockBytes);
-    damaged_.add({static_cast<std::uint64_t>(at), lost});
+    const auto offset = static_cast<std::uint64_t>(at);
+    damaged_.add({offset, lost});
+    ETCFS_TRY(const std::string_view raw, client_ ? read_unverified(offset) : std::string_view());
+    if (!raw.empty()) {
+      unverified_.add({offset, lost});
+      ETCFS_CHECK(output_.file().write(raw.substr(0, lost)));
+      return static_cast<off_t>(lost);
+    }
     ETCFS_CHECK(output_.file().skip(lost));
     return static_cast<off_t>(lost);
   }
@@ -90,10 +132,12 @@ class Salvage {
 
   void report(std::ostream& out) const {
     const std::uint64_t lost = damaged_.count(block::BlockSet::kAll);
+    const std::uint64_t unverified = unverified_.count(block::BlockSet::kAll);
     Json json;
     json.begin_object()
         .field("size", static_cast<std::uint64_t>(size_))
         .field("damaged_bytes", lost)
+        .field("unverified_bytes", unverified)
         .begin_array("damaged");
     Table table({"OFFSET", "LENGTH"});
     for (const auto& [offset, length] : damaged_.inside(block::BlockSet::kAll)) {
@@ -104,33 +148,46 @@ class Salvage {
       out << json.end().end().text();
     else if (lost == 0)
       out << fmt::format("copied all {} bytes to {}\n", size_, in_quotes(to_));
+    else if (client_)
+      out << fmt::format(
+          "{} of {} bytes cannot be verified; {} has {} of them as the device does, and zeros for "
+          "the others:\n{}",
+          lost, size_, in_quotes(to_), unverified, table.text());
     else
       out << fmt::format("{} of {} bytes cannot be read, and are zeros in {}:\n{}", lost, size_,
                          in_quotes(to_), table.text());
   }
 
   const Common& common_;
+  const bool wants_unverified_;
   const std::string from_, to_;
   Progress progress_;
   block::Fd input_, direct_;
   dump::Output output_;
   off_t size_ = 0;
   block::Buffer buffer_ = block::Buffer::scratch(kMiB);
-  block::BlockSet damaged_;  // in bytes
+  block::BlockSet damaged_, unverified_;  // in bytes; the first includes the second
+  std::optional<volume::Client> client_;  // only with --unverified
+  Ino ino_;
+  std::string raw_;  // the last unverified blocks
+  std::uint64_t raw_at_ = 0;
 };
 
 }  // namespace
 
 Verb salvage_verb() {
+  const auto unverified = std::make_shared<bool>(false);
   return {
       .name = "salvage",
       .help = "Copy the readable parts of a damaged file, and list the others",
+      .options = {flag_option("--unverified", *unverified,
+                              "Copy blocks that fail their checksum as they are (needs root)")},
       .positionals = {{"FILE", "A file on a mount, or in a snapshot"},
                       {"OUTPUT", "The copy, which must not exist yet"}},
       .exit_help = "Exit status: 0 all was copied, 1 parts are missing, 2 usage error, 3 failure.",
       .failed_status = kSalvageFailed,
-      .run_without_etcd = [](const Common& common, std::ostream& out, std::ostream& err) {
-        return Salvage(common, err).run(out, err);
+      .run_without_etcd = [unverified](const Common& common, std::ostream& out, std::ostream& err) {
+        return Salvage(common, *unverified, err).run(out, err);
       }};
 }
 

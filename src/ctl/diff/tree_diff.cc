@@ -9,17 +9,12 @@
 #include <map>
 
 #include "ctl/diff/same_file.h"
+#include "volume/tree_walk.h"
 
 namespace etcfs::ctl::diff {
 namespace {
 
-using volume::Manifest;
-
-struct Child {
-  Ino directory;
-  std::string name;
-  meta::Dirent dirent;
-};
+using Child = volume::WalkEntry;
 
 // A clone, a rollback and a restore number the inodes anew. A received snapshot has the numbers of
 // another filesystem, which may happen to be in use here. Then only paths can be compared.
@@ -33,10 +28,10 @@ class TreeDiff {
       : reader_(device), before_(before), after_(after), on_entries_(on_entries) {}
 
   Result<std::vector<PathChange>> run() {
-    ETCFS_CHECK(walk(before_, &TreeDiff::note_if_vanished));
+    ETCFS_CHECK(walk(before_, after_, share_inodes_, &TreeDiff::note_if_vanished));
     ETCFS_TRY(const bool modified, differs(before_.root, after_.root));
     if (modified) changes_.push_back({PathChange::kModified, DT_DIR, ".", {}, true});
-    ETCFS_CHECK(walk(after_, &TreeDiff::classify));
+    ETCFS_CHECK(walk(after_, before_, true, &TreeDiff::classify));
     for (auto& [key, entry] : vanished_)
       changes_.push_back({PathChange::kRemoved, entry.type, std::move(entry.path)});
     std::ranges::sort(changes_, [](const PathChange& a, const PathChange& b) {
@@ -46,68 +41,28 @@ class TreeDiff {
   }
 
  private:
-  // Takes an entry, its directory's path and that directory's predecessor. Returns the entry's
-  // predecessor. 0 means none.
-  using Visit = Result<Ino> (TreeDiff::*)(const Child&, const std::string& prefix, Ino former);
+  // Takes an entry and its directory's path. Returns the entry's counterpart, or 0.
+  using Visit = Result<Ino> (TreeDiff::*)(const Child&, const std::string& prefix);
   using Key = std::tuple<Ino, Ino, std::string>;  // inode, directory, name
   struct Vanished {
     std::uint32_t type = 0;
     std::string path;
   };
 
-  // The next part of a directory, in the order of the inodes' records. `position` is 0 after the
-  // last part.
-  static Result<std::vector<Child>> list(Manifest& manifest, Ino directory,
-                                         std::uint64_t& position) {
-    constexpr std::size_t kPartEntries = 128 * kKiB;
-    std::vector<Child> children;
-    const auto take = [&](const Manifest::Entry& entry) -> Result<bool> {
-      if (children.size() == kPartEntries) return position = entry.position, false;
-      children.push_back({directory, std::string(entry.name), entry.dirent});
-      return true;
+  Result<void> walk(Side side, Side other, bool compares, Visit visit) {
+    const auto count = [&](const volume::WalkPrefix& prefix, const Child& child) -> Result<Ino> {
+      ETCFS_CHECK(on_entries_(++done_));
+      return (this->*visit)(child, *prefix);
     };
-    ETCFS_CHECK(manifest.list(directory, take, std::exchange(position, 0)));
-    std::ranges::stable_sort(children, {}, [](const Child& child) { return child.dirent.ino; });
-    return children;
+    return volume::walk_tree(
+        {side.manifest, side.root, &other.manifest, compares ? other.root : Ino{}, count});
   }
 
-  Result<void> walk(Side side, Visit visit) {
-    // One path is shared by all levels. Otherwise memory would grow with the square of the depth.
-    struct Pending {
-      std::size_t prefix_bytes = 0;
-      std::string name;  // with its final slash
-      Ino ino, former;
-    };
-    std::string prefix;
-    std::vector<Pending> stack{{0, {}, side.root, before_.root}};
-    const std::uint64_t limit = done_ + side.manifest.table().records();  // ends a cycle
-    while (!stack.empty()) {
-      const Pending directory = std::move(stack.back());
-      stack.pop_back();
-      prefix.replace(directory.prefix_bytes, std::string::npos, directory.name);
-      std::uint64_t position = 0;
-      do {
-        ETCFS_TRY(const auto children, list(side.manifest, directory.ino, position));
-        for (const Child& child : children) {
-          if (++done_ > limit) return Reason::kCorrupt;
-          ETCFS_CHECK(on_entries_(done_));
-          ETCFS_TRY(const Ino former, (this->*visit)(child, prefix, directory.former));
-          if (child.dirent.type == DT_DIR)
-            stack.push_back({prefix.size(), child.name + '/', child.dirent.ino, former});
-        }
-      } while (position != 0);
-    }
-    return {};
-  }
-
-  Result<Ino> note_if_vanished(const Child& child, const std::string& prefix, Ino) {
-    if (share_inodes_) {
-      ETCFS_TRY(const auto now, after_.manifest.entry(child.directory, child.name));
-      if (now && now->ino == child.dirent.ino) return Ino{};
-    }
-    vanished_[{child.dirent.ino, child.directory, child.name}] = {child.dirent.type,
-                                                                  prefix + child.name};
-    return Ino{};
+  Result<Ino> note_if_vanished(const Child& child, const std::string& prefix) {
+    const Ino ino = child.dirent.ino;
+    if (!child.other || child.other->ino != ino)
+      vanished_[{ino, child.directory, child.name}] = {child.dirent.type, prefix + child.name};
+    return share_inodes_ ? ino : Ino{};
   }
 
   // Whether `old`, which had the child's place, is the same file or has been replaced by it.
@@ -120,18 +75,15 @@ class TreeDiff {
     return !survivor;
   }
 
-  Result<Ino> classify(const Child& child, const std::string& prefix, Ino former) {
+  Result<Ino> classify(const Child& child, const std::string& prefix) {
     const auto [ino, type, cookie] = child.dirent;
     const auto source = vanished_.lower_bound({ino, Ino{}, ""});
     const bool moved =
         share_inodes_ && source != vanished_.end() && std::get<0>(source->first) == ino;
-    std::optional<meta::Dirent> old;
-    if (former != Ino{}) {
-      ETCFS_TRY(old, before_.manifest.entry(former, child.name));
-    }
+    const std::optional<meta::Dirent>& old = child.other;
     ETCFS_TRY(const bool stays, old ? continues(*old, child, moved) : false);
     if (stays) {
-      vanished_.erase({old->ino, former, child.name});
+      vanished_.erase({old->ino, child.other_directory, child.name});
       ETCFS_TRY(const bool modified, differs(old->ino, ino));
       if (modified)
         changes_.push_back({PathChange::kModified, type, prefix + child.name, {}, true});

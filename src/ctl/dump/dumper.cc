@@ -13,6 +13,7 @@
 #include "base/text.h"
 #include "block/extent_reader.h"
 #include "rt/rt.h"
+#include "volume/tree_walk.h"
 
 namespace etcfs::ctl::dump {
 namespace {
@@ -154,17 +155,10 @@ class ReadAhead {
   std::deque<std::unique_ptr<Batch>> reading_;
 };
 
-struct Entry {
-  std::string name;
-  meta::Dirent dirent;
-  bool in_base = false;  // with the same name and inode
-};
-
-// A directory's path with its final slash; empty for the root.
-using Prefix = std::shared_ptr<const std::string>;
+using Entry = volume::WalkEntry;
 
 struct Place {
-  Prefix directory;
+  volume::WalkPrefix directory;
   std::string name;
   std::string path() const { return *directory + name; }
 };
@@ -294,65 +288,31 @@ class Dumper {
 
   Result<bool> has_entry(Manifest& manifest, const Manifest::Entry& entry) const {
     if (renumbered()) return false;
-    const meta::Dirent& own = entry.dirent;
     ETCFS_TRY(const auto found, manifest.entry(entry.directory, entry.name));
+    return is_same_entry(entry.dirent, found);
+  }
+
+  Result<bool> is_same_entry(const meta::Dirent& own,
+                             const std::optional<meta::Dirent>& found) const {
     if (!found || found->ino != own.ino || found->type != own.type) return false;
     return own.type == DT_REG || own.type == DT_DIR ? Result<bool>(true) : can_update(own.ino);
   }
 
-  // Returns the next part of a directory, and advances `position`, which is 0 after the last part.
-  // The entries are sorted by inode, as are the manifest's pages and, mostly, the data.
-  Result<std::vector<Entry>> list(Manifest& manifest, Ino directory, std::uint64_t& position) {
-    constexpr std::size_t kPartEntries = 128 * kKiB;
-    std::vector<Entry> entries;
-    const auto take = [&](const Manifest::Entry& found) -> Result<bool> {
-      if (entries.size() == kPartEntries) return position = found.position, false;
-      if (found.dirent.type == DT_SOCK) return true;
-      Entry& entry = entries.emplace_back(Entry{std::string(found.name), found.dirent});
-      if (base_ && &manifest == &snapshot_) {
-        ETCFS_TRY(entry.in_base, has_entry(*base_, found));
-      }
-      return true;
-    };
-    ETCFS_CHECK(manifest.list(directory, take, std::exchange(position, 0)));
-    std::ranges::stable_sort(entries, {}, [](const Entry& entry) { return entry.dirent.ino; });
-    return entries;
-  }
-
   // Visits each directory, then its files, and then its subdirectories.
   Result<void> walk(Manifest& manifest, Visit on_directory, Visit on_file) {
-    // One path is shared by all levels. Otherwise memory would grow with the square of the depth.
-    struct Pending {
-      std::size_t prefix_bytes = 0;
-      Entry entry;
-    };
-    std::string path;
     const Ino root = source_.volume == VolumeId{} ? manifest.root() : Ino(source_.volume, 0);
-    std::vector<Pending> stack{{0, {.dirent = {.ino = root}, .in_base = true}}};
-    while (!stack.empty()) {
-      const Entry directory = std::move(stack.back().entry);
-      path.resize(stack.back().prefix_bytes);
-      stack.pop_back();
-      ETCFS_CHECK(
-          (this->*on_directory)({std::make_shared<std::string>(path), directory.name}, directory));
-      if (!directory.name.empty()) path += directory.name + '/';
-      const Prefix prefix = std::make_shared<std::string>(path);
-      const auto siblings = static_cast<std::ptrdiff_t>(stack.size());
-      std::uint64_t position = 0;
-      do {
-        ETCFS_TRY(auto entries, list(manifest, directory.dirent.ino, position));
-        for (Entry& entry : entries) {
-          if (path.size() + entry.name.size() > kMaxPathBytes)
-            return invalid("a path below " + in_quotes(path) + " is longer than 256 KiB");
-          if (entry.dirent.type == DT_DIR)
-            stack.push_back({path.size(), std::move(entry)});
-          else
-            ETCFS_CHECK((this->*on_file)({prefix, entry.name}, entry));
-        }
-      } while (position != 0);
-      std::reverse(stack.begin() + siblings, stack.end());
-    }
-    return {};
+    const bool compares = base_ && &manifest == &snapshot_ && !renumbered();
+    const auto visit = [&](const volume::WalkPrefix& prefix, const Entry& entry) -> Result<Ino> {
+      if (entry.dirent.type == DT_SOCK) return Ino{};
+      if (prefix->size() + entry.name.size() > kMaxPathBytes)
+        return invalid("a path below " + in_quotes(*prefix) + " is longer than 256 KiB");
+      if (entry.dirent.type != DT_DIR) ETCFS_CHECK((this->*on_file)({prefix, entry.name}, entry));
+      return compares ? entry.dirent.ino : Ino{};
+    };
+    const auto enter = [&](const volume::WalkPrefix& prefix, const Entry& entry) {
+      return (this->*on_directory)({prefix, entry.name}, entry);
+    };
+    return volume::walk_tree({manifest, root, base_, compares ? root : Ino{}, visit, enter});
   }
 
   Result<void> hold_moved_inodes() {
@@ -389,7 +349,8 @@ class Dumper {
   // Gives an inode of the base its new entry, if it has one here. Returns the base's inode.
   Result<std::optional<meta::Inode>> link_to_base(const Place& place, const Entry& entry) {
     if (!base_) return std::optional<meta::Inode>();
-    if (!entry.in_base) {
+    ETCFS_TRY(const bool same, is_same_entry(entry.dirent, entry.other));
+    if (!same && !entry.name.empty()) {
       const Moved* moved = find_moved(entry.dirent.ino);
       if (!moved) return std::optional<meta::Inode>();
       if (moved->number == kNotHeld) return Reason::kCorrupt;

@@ -2,6 +2,7 @@
 // and a second run deletes the rest.
 #include <spdlog/fmt/fmt.h>
 
+#include "base/text.h"
 #include "block/identity.h"
 #include "block/uring_device.h"
 #include "cluster/fencing/host_records.h"
@@ -13,7 +14,7 @@ namespace etcfs::ctl {
 namespace {
 
 struct DestroyOptions {
-  bool yes = false;
+  bool yes = false, dry_run = false;
   std::string device;
 };
 
@@ -79,6 +80,25 @@ void report(const Context& context, bool erased) {
     context.out << "The device was not changed: mkfs needs --force --foreign to reuse it.\n";
 }
 
+int preview_destroy(const Context& context, const std::string& device) {
+  Json json;
+  json.begin_object().field("fs", context.common.fs_name).field("dry_run", true);
+  std::string text = fmt::format("would destroy filesystem '{}', with", context.common.fs_name);
+  for (const auto& [kind, what] :
+       {std::pair{"i", "inodes"}, {"volume", "volumes"}, {"snapname", "snapshots"}}) {
+    const std::string prefix = context.keys.all(kind);
+    const auto reply =
+        context.kv.range({.key = prefix, .end = meta::prefix_end(prefix), .count_only = true}, {},
+                         context.deadline());
+    if (!reply) return context.fail_etcd(reply.error());
+    json.field(what, static_cast<std::uint64_t>(reply->count));
+    text += fmt::format("\n  {}: {}", what, reply->count);
+  }
+  if (!device.empty()) text += "\nwould erase its identity on " + escape_controls(device);
+  context.out << (context.common.json ? json.end().text() : text + '\n');
+  return 0;
+}
+
 int destroy(const Context& context, const DestroyOptions& options) {
   const std::string& name = context.common.fs_name;
   const auto taken = name_taken(context.kv, context.keys, context.deadline());
@@ -94,6 +114,9 @@ int destroy(const Context& context, const DestroyOptions& options) {
     if (const auto device = open_own_device(options.device, *super); !device)
       return context.fail(
           fmt::format("{}: {}; nothing was done", options.device, reason_text(device.error())));
+  const std::string device =
+      options.device.empty() ? context.common.setting("device") : options.device;
+  if (options.dry_run) return preview_destroy(context, super ? device : "");
   const Result<std::string> question = destroy_question(context);
   if (!question) return context.fail_etcd(question.error());
   if (!options.yes && !context.confirm(*question, name)) return context.fail("nothing was done");
@@ -104,8 +127,6 @@ int destroy(const Context& context, const DestroyOptions& options) {
     return context.fail(
         fmt::format("filesystem '{}' was mounted, created, restored or repaired meanwhile", name));
   if (!removed) return context.fail_etcd(removed.error());
-  const std::string device =
-      options.device.empty() ? context.common.setting("device") : options.device;
   const Result<void> erased =
       super && !device.empty() ? erase_identity(device, *super) : Reason::kNotFound;
   if (!erased && super && !options.device.empty())
@@ -123,7 +144,7 @@ Verb destroy_verb() {
   return {.name = "destroy",
           .help = "Delete an unmounted filesystem with all its files",
           .options =
-              {flag_option("--yes", options->yes, "Do not ask"),
+              {flag_option("--yes", options->yes, "Do not ask"), dry_run_option(options->dry_run),
                text_option(
                    "--device", "PATH", options->device,
                    "Erase the filesystem's identity on this device (default: that of --config)")},

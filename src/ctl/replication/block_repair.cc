@@ -29,8 +29,8 @@ Result<std::optional<Ino>> find_in(volume::Manifest& manifest, std::string_view 
 }  // namespace
 
 Result<RepairReport> BlockRepair::run(const std::string& other_path) {
-  ETCFS_CHECK(channel_.write(FrameKind::kOpenForRepair, other_path));
-  ETCFS_TRY(const std::string_view peer, channel_.expect(FrameKind::kLocked));
+  ETCFS_CHECK(channel_.write(replica::FrameKind::kOpenForRepair, other_path));
+  ETCFS_TRY(const std::string_view peer, channel_.expect(replica::FrameKind::kLocked));
   const auto common = std::ranges::find_if(site_.snapshots(), [&peer](const auto& snapshot) {
     return snapshot.record.replica->peer == peer &&
            snapshot.record.replica->state != meta::ReplicaState::kSending;
@@ -116,10 +116,11 @@ Result<void> BlockRepair::find_damage(Ino ino, const meta::Inode& inode) {
 
 Result<std::string> BlockRepair::repair(Ino ino, const std::string& path, std::uint64_t block) {
   const meta::replication::Fetch fetch{snapshot_->record.replica->id, path, block};
-  ETCFS_CHECK(channel_.write(FrameKind::kFetch, meta::replication::encode(fetch)));
-  ETCFS_TRY(const Frame frame, channel_.read());
-  if (frame.kind == FrameKind::kUnreadable) return "the other side: " + std::string(frame.payload);
-  if (frame.kind != FrameKind::kData || frame.payload.size() != kBlockBytes)
+  ETCFS_CHECK(channel_.write(replica::FrameKind::kFetch, meta::replication::encode(fetch)));
+  ETCFS_TRY(const replica::Frame frame, channel_.read());
+  if (frame.kind == replica::FrameKind::kUnreadable)
+    return "the other side: " + std::string(frame.payload);
+  if (frame.kind != replica::FrameKind::kData || frame.payload.size() != kBlockBytes)
     return channel_.unexpected(frame.kind);
   if (options_.dry_run) return std::string();
   const auto send_parts = [&]() -> Result<void> {

@@ -4,8 +4,9 @@
 
 #include "block/block_set.h"
 #include "ctl/dump/snapshot_reader.h"
-#include "ctl/replication/channel.h"
-#include "ctl/replication/site.h"
+#include "ctl/volumes/common.h"
+#include "replica/channel.h"
+#include "replica/site.h"
 
 namespace etcfs::ctl::replication {
 
@@ -28,8 +29,8 @@ class BlockRepair {
     bool dry_run = false;
   };
   // The site's volume is selected, and the reader has its device.
-  BlockRepair(Site& site, dump::SnapshotReader& reader, Channel& channel, Progress& progress,
-              Options options)
+  BlockRepair(replica::Site& site, dump::SnapshotReader& reader, replica::Channel& channel,
+              Progress& progress, Options options)
       : site_(site), reader_(reader), channel_(channel), progress_(progress), options_(options) {}
 
   Result<RepairReport> run(const std::string& other_path);  // blocks
@@ -40,9 +41,9 @@ class BlockRepair {
   // Returns why this block stays damaged, or nothing. An error ends the command.
   Result<std::string> repair(Ino ino, const std::string& path, std::uint64_t block);
 
-  Site& site_;
+  replica::Site& site_;
   dump::SnapshotReader& reader_;
-  Channel& channel_;
+  replica::Channel& channel_;
   Progress& progress_;
   const Options options_;
   const dump::OpenSnapshot* snapshot_ = nullptr;

@@ -9,9 +9,9 @@
 #include "base/text.h"
 #include "block/device.h"
 #include "block/uring_files.h"
-#include "ctl/replication/site.h"
 #include "ctl/volumes/inventory.h"
 #include "meta/schema/replication.h"
+#include "replica/site.h"
 
 namespace etcfs::ctl::replication {
 namespace {
@@ -34,8 +34,9 @@ Result<block::Fd> open_regular_file(const std::string& snapshot, const std::stri
   return file;
 }
 
-Result<std::string> read_asked_block(const Site& site, const meta::replication::Fetch& fetch) {
-  const meta::SnapshotInfo* snapshot = find_snapshot(site.snapshots(), fetch.id);
+Result<std::string> read_asked_block(const replica::Site& site,
+                                     const meta::replication::Fetch& fetch) {
+  const meta::SnapshotInfo* snapshot = replica::find_snapshot(site.snapshots(), fetch.id);
   if (!snapshot) return invalid("it lacks the snapshot of the last transfer");
   ETCFS_TRY(const block::Fd file,
             open_regular_file(snapshot_path(path_of(site.mountpoint(), site.volume()), *snapshot),
@@ -51,26 +52,26 @@ Result<std::string> read_asked_block(const Site& site, const meta::replication::
 
 }  // namespace
 
-Result<void> serve_blocks(Channel& channel, const std::string& directory, const std::string& path,
-                          Progress& progress) {
-  ETCFS_TRY(const auto place, confined_place(directory, path));
-  Site site(place.first.mountpoint, progress);
+Result<void> serve_blocks(replica::Channel& channel, const replica::Locate& locate,
+                          const std::string& path) {
+  ETCFS_TRY(const replica::Place place, locate(path));
+  replica::Site site(place.mount);
   ETCFS_TRY(const meta::ControlReply reply,
             site.call({.operation = meta::ControlOperation::kListVolumes,
-                       .parent = place.first.ino,
-                       .name = place.second}));
-  if (place.second.empty() || reply.volumes.empty()) return invalid(path + " is not a volume");
+                       .parent = place.parent,
+                       .name = place.name}));
+  if (place.name.empty() || reply.volumes.empty()) return invalid(path + " is not a volume");
   ETCFS_CHECK(site.select(reply.volumes[0]));
-  ETCFS_CHECK(channel.write(FrameKind::kLocked, site.address()));
+  ETCFS_CHECK(channel.write(replica::FrameKind::kLocked, site.address()));
   for (;;) {
-    ETCFS_TRY(const Frame frame, channel.read());
-    if (frame.kind == FrameKind::kEnd) return {};
-    if (frame.kind != FrameKind::kFetch) return channel.unexpected(frame.kind);
+    ETCFS_TRY(const replica::Frame frame, channel.read());
+    if (frame.kind == replica::FrameKind::kEnd) return {};
+    if (frame.kind != replica::FrameKind::kFetch) return channel.unexpected(frame.kind);
     ETCFS_TRY(const auto fetch,
               meta::replication::decode_fetch(frame.payload).context("a message"));
     const Result<std::string> bytes = read_asked_block(site, fetch);
-    ETCFS_CHECK(bytes ? channel.write(FrameKind::kData, *bytes)
-                      : channel.write(FrameKind::kUnreadable, bytes.message()));
+    ETCFS_CHECK(bytes ? channel.write(replica::FrameKind::kData, *bytes)
+                      : channel.write(replica::FrameKind::kUnreadable, bytes.message()));
   }
 }
 

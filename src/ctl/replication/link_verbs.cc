@@ -5,7 +5,7 @@
 
 #include "base/text.h"
 #include "ctl/replication/links.h"
-#include "ctl/replication/staging_file.h"
+#include "ctl/replication/local_mount.h"
 #include "ctl/replication/verbs.h"
 #include "ctl/volumes/inventory.h"
 #include "ctl/volumes/operands.h"
@@ -31,7 +31,7 @@ class LinkCommand {
 
   Result<std::string> list() {
     ETCFS_TRY(const MountedDirectory directory, resolve_directory(path_));
-    Site site(directory.mountpoint, progress_);
+    replica::Site site(std::make_shared<LocalMount>(directory.mountpoint, progress_));
     std::vector<meta::VolumeInfo> volumes;
     if (directory.ino == kRootIno) {
       ETCFS_CHECK(site.select({}));
@@ -56,7 +56,7 @@ class LinkCommand {
     std::vector<std::string> operands = operands_;
     split_snapshot_path(operands);
     ETCFS_TRY(const MountedVolume found, resolve_volume(operands[0]));
-    Site site(found.mountpoint, progress_);
+    replica::Site site(std::make_shared<LocalMount>(found.mountpoint, progress_));
     meta::ControlRequest request{.operation = meta::ControlOperation::kPromoteCopy,
                                  .volume = found.volume.id};
     if (operands.size() > 1) {
@@ -81,7 +81,7 @@ class LinkCommand {
 
   Result<std::string> unreplicate() {
     ETCFS_TRY(const MountedVolume found, resolve_volume(path_));
-    Site site(found.mountpoint, progress_);
+    replica::Site site(std::make_shared<LocalMount>(found.mountpoint, progress_));
     ETCFS_CHECK(site.select(found.volume));
     const std::uint64_t copy_of = found.volume.record.replica.copy_of;
     std::set<std::uint64_t> links;
@@ -102,14 +102,14 @@ class LinkCommand {
     for (const meta::SnapshotInfo& snapshot : site.snapshots())
       if (ends_copy && snapshot.record.replica->link == copy_of)
         ETCFS_CHECK(site.release(snapshot));
-    Dropped dropped;
+    replica::Dropped dropped;
     ETCFS_CHECK(site.drop(unwanted, dropped));
     if (links.empty() || copy_of == 0) discard_staged(found.mountpoint, site.lineage());
     return report_end(dropped);
   }
 
  private:
-  static Result<SnapshotId> snapshot_named(Site& site, const meta::VolumeInfo& volume,
+  static Result<SnapshotId> snapshot_named(replica::Site& site, const meta::VolumeInfo& volume,
                                            const std::string& name) {
     ETCFS_TRY(const meta::ControlReply reply,
               site.call({.operation = meta::ControlOperation::kListSnapshots,
@@ -121,7 +121,7 @@ class LinkCommand {
     return invalid("the copy has no snapshot " + in_quotes(name));
   }
 
-  std::string report_end(const Dropped& dropped) const {
+  std::string report_end(const replica::Dropped& dropped) const {
     for (const std::string& warning : dropped.warnings)
       err_ << "etcfsctl: warning: " << escape_controls(warning) << '\n';
     if (Json json; json_) {

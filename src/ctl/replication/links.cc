@@ -4,7 +4,7 @@
 
 #include <algorithm>
 
-#include "ctl/replication/staging_file.h"
+#include "ctl/replication/staging_directory.h"
 #include "ctl/volumes/inventory.h"
 
 namespace etcfs::ctl::replication {
@@ -19,7 +19,7 @@ std::uint64_t lag_seconds(const meta::Snapshot& snapshot) {
 }  // namespace
 
 std::vector<Link> links_of(const std::string& mountpoint, const meta::VolumeInfo& volume,
-                           const Snapshots& snapshots) {
+                           const replica::Snapshots& snapshots) {
   const std::uint64_t copy_of = volume.record.replica.copy_of;
   std::map<std::uint64_t, Link> found;
   if (copy_of != 0)
@@ -29,6 +29,7 @@ std::vector<Link> links_of(const std::string& mountpoint, const meta::VolumeInfo
     const meta::ReplicaMark& mark = *snapshot.record.replica;
     Link& link = found[mark.link];
     if (link.peer.empty()) link.peer = mark.peer;
+    if (link.peer_name.empty()) link.peer_name = mark.peer_name;
     if (link.current) continue;
     if (mark.state == meta::ReplicaState::kSending)
       link.unfinished = true;
@@ -51,6 +52,7 @@ Json& add_links(Json& json, const std::vector<Link>& links) {
   for (const Link& link : links) {
     json.begin_object().field("path", link.path).field("role", link.role);
     link.peer.empty() ? json.null_field("peer") : json.field("peer", link.peer);
+    link.peer_name.empty() ? json.null_field("peer_name") : json.field("peer_name", link.peer_name);
     if (link.current) {
       json.field("snapshot", link.current->name);
       json.field("taken", utc({.sec = link.current->replica->taken}));
@@ -71,7 +73,8 @@ std::string links_as_table(const std::vector<Link>& links) {
         {link.role, link.current ? utc({.sec = link.current->replica->taken}) : "never",
          link.current ? fmt::format("{}:{:02}:{:02}", lag / 3600, lag / 60 % 60, lag % 60) : "-",
          link.peer.empty() ? "-" : link.peer,
-         link.path + (link.unfinished ? " (unfinished transfer)" : "")});
+         link.path + (link.peer_name.empty() ? "" : " (peer: " + link.peer_name + ")") +
+             (link.unfinished ? " (unfinished transfer)" : "")});
   }
   return table.text();
 }

@@ -7,10 +7,12 @@
 #include "base/text.h"
 #include "ctl/replication/block_repair.h"
 #include "ctl/replication/block_server.h"
-#include "ctl/replication/receiver.h"
-#include "ctl/replication/sender.h"
+#include "ctl/replication/descriptor_pipe.h"
+#include "ctl/replication/local_mount.h"
 #include "ctl/replication/transport.h"
 #include "ctl/replication/verbs.h"
+#include "replica/receiver.h"
+#include "replica/sender.h"
 
 namespace etcfs::ctl::replication {
 namespace {
@@ -50,28 +52,31 @@ class Session {
  private:
   Result<void> open() {
     ETCFS_TRY(const MountedVolume found, resolve_volume(context_.common.operands[0]));
-    ETCFS_CHECK(site_.emplace(found.mountpoint, progress_).select(found.volume));
+    ETCFS_CHECK(site_.emplace(std::make_shared<LocalMount>(found.mountpoint, progress_))
+                    .select(found.volume));
     ETCFS_CHECK(reader_.open_device(options_.device));
     ETCFS_CHECK(transport_.start(options_.route));
-    channel_.emplace(transport_.input(), transport_.output(), "the destination",
-                     options_.idle_timeout);
+    pipe_.emplace(transport_.input(), transport_.output(), "the destination",
+                  options_.idle_timeout);
+    channel_.emplace(*pipe_, pipe_->peer());
     return {};
   }
 
   const SessionOptions& options_;
   const Context& context_;
   Progress progress_{context_.err};
-  std::optional<Site> site_;
+  std::optional<replica::Site> site_;
   dump::SnapshotReader reader_{context_};
   Transport transport_;
-  std::optional<Channel> channel_;
+  std::optional<DescriptorPipe> pipe_;
+  std::optional<replica::Channel> channel_;
 };
 
 constexpr const char* kTwoRoutes = "pass either --via or --command";
 
 struct ReplicateOptions : SessionOptions {
   meta::replication::Open open{.keep = meta::kDefaultKeep};
-  bool yes = false;
+  bool yes = false, snapshots = false, dry_run = false;
 };
 
 class ReplicateCommand {
@@ -86,10 +91,18 @@ class ReplicateCommand {
     if (!is_confirmed()) return context_.fail("nothing was done");
     meta::replication::Open open = options_.open;
     open.destination = context_.common.operands[1];
-    const auto sent =
-        session_.run<SendReport>([&open](auto&... parts) { return Sender(parts...).run(open); });
+    const auto send = [&](replica::Site& site, dump::SnapshotReader& reader,
+                          replica::Channel& channel, Progress& progress) {
+      const replica::SnapshotSource source(reader.device(), [&reader] { return reader.catalog(); });
+      replica::Sender sender(site, source, channel,
+                             [&progress](auto... state) { progress.show(state...); });
+      return options_.dry_run ? sender.preview(open) : sender.run(open, options_.snapshots);
+    };
+    const auto sent = session_.run<replica::SendReport>(send);
     if (!sent) return kFailed;
-    report(*sent);
+    for (const std::string& warning : sent->warnings)
+      context_.err << "etcfsctl: warning: " << escape_controls(warning) << '\n';
+    context_.common.json ? print_json(*sent) : print_text(*sent);
     return 0;
   }
 
@@ -105,7 +118,8 @@ class ReplicateCommand {
 
   // Scripts have passed --discard without --yes since release 0.3, so only a terminal is asked.
   bool is_confirmed() const {
-    if (!options_.open.discard || options_.yes || ::isatty(STDIN_FILENO) != 1) return true;
+    if (!options_.open.discard || options_.yes || options_.dry_run || ::isatty(STDIN_FILENO) != 1)
+      return true;
     const std::string& destination = context_.common.operands[1];
     return context_.confirm(
         fmt::format("This permanently deletes the files of {} that {} does not have.\n"
@@ -114,33 +128,44 @@ class ReplicateCommand {
         split_name(destination).second);
   }
 
-  void report(const SendReport& sent) {
-    for (const std::string& warning : sent.warnings)
-      context_.err << "etcfsctl: warning: " << escape_controls(warning) << '\n';
-    if (context_.common.json) {
-      Json json;
-      json.begin_object().field("peer", sent.destination).field("snapshot", sent.snapshot);
-      sent.base.empty() ? json.null_field("since") : json.field("since", sent.base);
-      sent.kept.empty() ? json.null_field("kept_snapshot") : json.field("kept_snapshot", sent.kept);
-      json.field("changed_inodes", sent.changed_inodes).field("data_bytes", sent.data_bytes);
-      json.field("sent_bytes", session_.bytes_written());
-      json.field("resumed_bytes", sent.resumed_bytes).begin_array("removed_snapshots");
-      for (const std::string& name : sent.removed) json.item(name);
-      context_.out << json.end().end().text();
-      return;
-    }
-    context_.out << fmt::format(
-        "replicated {} to {} (changed inodes: {}, sent: {}{})\n", escape_controls(path_),
-        escape_controls(context_.common.operands[1]), sent.changed_inodes,
-        human_bytes(session_.bytes_written()),
-        sent.resumed_bytes == 0 ? "" : ", resumed after " + human_bytes(sent.resumed_bytes));
+  void print_json(const replica::SendReport& sent) {
+    Json json;
+    json.begin_object().field("peer", sent.destination).field("snapshot", sent.snapshot);
+    sent.base.empty() ? json.null_field("since") : json.field("since", sent.base);
+    sent.kept.empty() ? json.null_field("kept_snapshot") : json.field("kept_snapshot", sent.kept);
+    json.field("changed_inodes", sent.changed_inodes).field("data_bytes", sent.data_bytes);
+    json.field("sent_bytes", session_.bytes_written());
+    json.field("resumed_bytes", sent.resumed_bytes).begin_array("removed_snapshots");
+    for (const std::string& name : sent.removed) json.item(name);
+    json.end().begin_array("sent_snapshots");
+    for (const std::string& name : sent.carried) json.item(name);
+    context_.out << json.end().field("dry_run", options_.dry_run).end().text();
+  }
+
+  void print_text(const replica::SendReport& sent) {
+    std::ostream& out = context_.out;
+    const bool dry = options_.dry_run;
+    const std::string what = escape_controls(path_ + " to " + context_.common.operands[1]);
+    if (dry)
+      out << fmt::format(
+          "would replicate {} ({})\n", what,
+          sent.base.empty() ? "everything" : "the changes since " + escape_controls(sent.base));
+    else
+      out << fmt::format(
+          "replicated {} (changed inodes: {}, sent: {}{})\n", what, sent.changed_inodes,
+          human_bytes(session_.bytes_written()),
+          sent.resumed_bytes == 0 ? "" : ", resumed after " + human_bytes(sent.resumed_bytes));
+    if (dry && options_.open.discard) out << "would discard the destination's own files\n";
     if (!sent.kept.empty())
-      context_.out << fmt::format("its previous files are in the snapshot {}\n",
-                                  escape_controls(sent.kept));
+      out << fmt::format("its previous files {} in the snapshot {}\n", dry ? "would be" : "are",
+                         escape_controls(sent.kept));
+    const char* const removed = dry ? "would remove" : "removed";
+    for (const std::string& name : sent.carried)
+      out << "sent the snapshot " << escape_controls(name) << '\n';
     for (const std::string& name : sent.removed)
-      context_.out << "removed the copy's snapshot " << escape_controls(name) << '\n';
+      out << removed << " the copy's snapshot " << escape_controls(name) << '\n';
     for (const std::string& name : sent.removed_here)
-      context_.out << "removed the received snapshot " << escape_controls(name) << '\n';
+      out << removed << " the received snapshot " << escape_controls(name) << '\n';
   }
 
   const ReplicateOptions& options_;
@@ -190,23 +215,24 @@ int repair_volume(const RepairOptions& options, const Context& context) {
              : kFailed;
 }
 
-Result<void> serve_channel(Channel& channel, const std::string& directory, Progress& progress) {
-  ETCFS_TRY(const Frame first, channel.read());
-  if (first.kind != FrameKind::kOpenForRepair)
-    return Receiver(channel, directory, progress).run(first);
-  return serve_blocks(channel, directory, std::string(first.payload), progress);
+Result<void> serve_channel(replica::Channel& channel, const replica::Locate& locate) {
+  ETCFS_TRY(const replica::Frame first, channel.read());
+  if (first.kind != replica::FrameKind::kOpenForRepair)
+    return replica::Receiver(channel, locate).run(first);
+  return serve_blocks(channel, locate, std::string(first.payload));
 }
 
 int receive(const Common& common, Nanos idle_timeout, std::ostream& err) {
   if (::isatty(STDIN_FILENO) == 1 || ::isatty(STDOUT_FILENO) == 1)
     return fail(err, "etcfsctl volume replicate runs this command, through a pipe and no terminal");
-  Channel channel(STDIN_FILENO, STDOUT_FILENO, "the source", idle_timeout);
+  DescriptorPipe pipe(STDIN_FILENO, STDOUT_FILENO, "the source", idle_timeout);
+  replica::Channel channel(pipe, pipe.peer());
   std::ostream nowhere(nullptr);  // the sender shows the progress
   Progress progress(nowhere);
-  const Result<void> done =
-      serve_channel(channel, common.operands.empty() ? "" : common.operands[0], progress);
+  const Result<void> done = serve_channel(
+      channel, locate_within(common.operands.empty() ? "" : common.operands[0], progress));
   if (done) return 0;
-  if (!channel.is_greeted() || !channel.write(FrameKind::kError, done.message()))
+  if (!channel.is_greeted() || !channel.write(replica::FrameKind::kError, done.message()))
     return fail(err, done.message());
   return kFailed;
 }
@@ -255,6 +281,9 @@ Verb volume_replicate_verb() {
           .options = replication::with_session(
               *options,
               {replication::keep_option(open),
+               flag_option("--snapshots", options->snapshots,
+                           "Also send the volume's own snapshots that the copy lacks"),
+               dry_run_option(options->dry_run),
                flag_option("--reverse", open.reverse,
                            "Turn the former source of this promoted volume into its copy"),
                flag_option("--force", open.force,

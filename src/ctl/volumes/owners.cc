@@ -67,7 +67,7 @@ Json& add_owners(Json& json, const std::vector<meta::OwnerInfo>& owners, bool nu
           : json.null_field(key);
   };
   json.begin_array("owners");
-  for (const auto& [owner, usage, limit] : owners) {
+  for (const auto& [owner, usage, limit, metadata, metadata_limit] : owners) {
     json.begin_object().field("kind", owner_kind_name(owner.kind));
     json.field("id", std::uint64_t{owner.id});
     const std::string name = numeric ? "" : account_name(owner);
@@ -77,6 +77,8 @@ Json& add_owners(Json& json, const std::vector<meta::OwnerInfo>& owners, bool nu
     number("limit_bytes", limit.blocks != 0, limit.blocks * std::int64_t{kBlockBytes});
     number("used_inodes", counted, usage.inodes);
     number("limit_inodes", limit.inodes != 0, limit.inodes);
+    number("metadata_bytes", counted && (metadata != 0 || metadata_limit != 0), metadata);
+    number("metadata_limit_bytes", metadata_limit != 0, metadata_limit);
     json.end();
   }
   return json.end();
@@ -84,7 +86,7 @@ Json& add_owners(Json& json, const std::vector<meta::OwnerInfo>& owners, bool nu
 
 std::string owners_as_table(const std::vector<meta::OwnerInfo>& owners, bool numeric) {
   Table table({"KIND", "ID", "USED", "SIZE LIMIT", "INODES", "INODE LIMIT", "NAME"});
-  for (const auto& [owner, usage, limit] : owners) {
+  for (const auto& [owner, usage, limit, metadata, metadata_limit] : owners) {
     const std::string name = numeric ? "" : account_name(owner);
     table.row({owner_kind_name(owner.kind), std::to_string(owner.id), size_text(usage.blocks),
                limit.blocks == 0 ? "-" : size_text(limit.blocks), std::to_string(usage.inodes),

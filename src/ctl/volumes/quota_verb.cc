@@ -74,13 +74,24 @@ class QuotaCommand {
       shown.push_back(info == reply.owners.end() ? meta::OwnerInfo{owner} : *info);
     }
     if (arguments_.owners.empty()) shown = std::move(reply.owners);
+    for (const meta::OwnerInfo& info : shown) warn_about_metadata(info);
     out_ << (common_.json ? json_list(shown, /*after_set=*/false)
                           : owners_as_table(shown, arguments_.numeric));
     return 0;
   }
 
+  void warn_about_metadata(const meta::OwnerInfo& info) {
+    if (info.metadata_limit == 0 || info.metadata < info.metadata_limit / 10 * 9) return;
+    err_ << fmt::format(
+        "etcfsctl: warning: {} has {} of metadata, with a limit of {}; at that limit, new files, "
+        "links and attributes are refused. It grows with --inodes\n",
+        meta::owner_text(info.owner), human_bytes(static_cast<std::uint64_t>(info.metadata)),
+        human_bytes(static_cast<std::uint64_t>(info.metadata_limit)));
+  }
+
   void print_change(const meta::OwnerInfo& info) {
-    const auto& [owner, usage, limit] = info;
+    const auto& [owner, usage, limit, metadata, metadata_limit] = info;
+    warn_about_metadata(info);
     if (!usage.within({.blocks = limit.blocks}))
       err_ << fmt::format(
           "etcfsctl: warning: {} uses {}, which is above the limit of {}; new data is refused "

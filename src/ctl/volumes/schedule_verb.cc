@@ -81,7 +81,9 @@ int show_schedules(const Common& common, std::ostream& out, std::ostream& err) {
   for (const meta::SnapshotInfo& snapshot : *snapshots) {
     if (snapshot.record.scheduled_hour == 0) continue;
     ++taken[snapshot.record.volume].snapshots;
-    taken[snapshot.record.volume].newest = snapshot.record.created;
+    auto& newest = taken[snapshot.record.volume].newest;
+    if (!snapshot.record.is_carried_from_schedule() || newest < snapshot.record.created)
+      newest = snapshot.record.created;
   }
   std::vector<ScheduleRow> rows;
   for (const meta::VolumeInfo& volume : *volumes)
@@ -108,7 +110,10 @@ std::optional<meta::ControlReply> preview_schedule(volume::Client& client, meta:
     taken[SnapshotId{}] = hour;  // the numbers descend
     reply.snapshots.push_back({.record = {.name = volume::scheduled_name(hour)}});
   }
-  const std::vector<SnapshotId> expired = volume::expired_snapshots(info.record.schedule, taken);
+  const bool any_carried = std::ranges::any_of(
+      *snapshots, &meta::Snapshot::is_carried_from_schedule, &meta::SnapshotInfo::record);
+  const std::vector<SnapshotId> expired =
+      volume::expired_snapshots(info.record.schedule, taken, any_carried);
   for (const meta::SnapshotInfo& snapshot : *snapshots)
     if (snapshot.record.holds.empty() && std::ranges::count(expired, snapshot.id) > 0)
       reply.snapshots.emplace_back(snapshot).record.removed = true;

@@ -7,7 +7,7 @@
 
 #include "base/text.h"
 #include "ctl/dump/verbs.h"
-#include "ctl/replication/staging_file.h"
+#include "ctl/replication/staging_directory.h"
 #include "ctl/replication/verbs.h"
 #include "ctl/volumes/change_verbs.h"
 #include "ctl/volumes/inventory.h"

@@ -98,7 +98,7 @@ Result<StepNo> AttributeBody::change_xattr(Attempt& a, const Identity& who, Ino 
   meta::Inode edited = inode->rec();
   ETCFS_CHECK(edit_xattr(who, edited, change));
   const Amount more = meta::inode_usage(edited) - meta::inode_usage(inode->rec());
-  if (!inode->gone()) ETCFS_CHECK(a.require_quota(edited.volume, more));
+  if (!inode->gone()) ETCFS_CHECK(a.require_quota(QuotaScope::of(edited), more, more.metadata));
   edited.ctime = wall_now();
   return d_.writer.commit(*inode, [&](meta::Inode& rec) { rec = std::move(edited); });
 }

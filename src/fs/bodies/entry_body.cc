@@ -48,7 +48,8 @@ Result<NamedInode> EntryBody::link(Attempt& a, Ino ino, Place place, NameBarrier
   const OpenInfo* open = d_.opens.info(ino);
   if (file->rec().nlink == 0 && !(open && open->linkable)) return Reason::kNotFound;
   if (file->rec().nlink >= kMaxLinks) return Reason::kTooManyLinks;
-  ETCFS_CHECK(a.require_quota(file->rec().volume, {.metadata = meta::entry_usage(place.name)}));
+  ETCFS_CHECK(a.require_quota(QuotaScope::of(*file), {.metadata = meta::entry_usage(place.name)},
+                              file->rec().nlink == 0 ? 0 : meta::kOwnedNameUsage));
   ETCFS_CHECK(barrier.require(a, file));
   const WallTime when = wall_now();
   Transaction txn = d_.writer.begin();

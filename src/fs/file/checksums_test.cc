@@ -1,4 +1,6 @@
 // Where the data path stores checksums, and what it does with damaged blocks.
+#include <isa-l/crc.h>
+
 #include "tests/fixtures/file_test_bed.h"
 
 namespace etcfs::fs::test {
@@ -214,11 +216,8 @@ TEST(Checksums, OldDataWithItsOldSumBlockIsRefused) {
 TEST(Checksums, ALostWriteOfABlockThatEndsWithItsOwnCrcIsRefused) {
   const auto self_checked = [](char fill) {
     Bytes block(kBlockBytes, static_cast<Bytes::value_type>(fill));
-    std::uint32_t crc = ~0U;
-    for (std::size_t i = 0; i < kBlockBytes - sizeof crc; ++i) {
-      crc ^= static_cast<std::uint32_t>(fill);
-      for (int bit = 0; bit < 8; ++bit) crc = crc >> 1 ^ (crc & 1 ? 0x82f63b78 : 0);
-    }
+    const std::uint32_t crc =
+        crc32_iscsi(reinterpret_cast<unsigned char*>(block.data()), kBlockBytes - 4, ~0U);
     std::memcpy(&block[kBlockBytes - sizeof crc], &crc, sizeof crc);
     return block;
   };

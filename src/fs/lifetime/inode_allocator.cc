@@ -29,7 +29,8 @@ Result<InodeRef> InodeAllocator::create(Attempt& a, const Identity& caller, Fami
   const VolumeId volume = initial.volume = parent.rec().volume;
   initial.symlink = what.symlink;
   ETCFS_CHECK(a.require_quota(QuotaScope::of(initial),
-                              meta::inode_usage(initial) + Amount{.metadata = what.entry_usage}));
+                              meta::inode_usage(initial) + Amount{.metadata = what.entry_usage},
+                              meta::owned_metadata(initial)));
   ETCFS_TRY(FamilyState* const home,
             is_dir ? new_family(a, volume, txn) : allocation_family(a, dir, txn));
 

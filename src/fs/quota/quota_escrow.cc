@@ -70,7 +70,8 @@ Result<QuotaEscrow::State> QuotaEscrow::read_once(const QuotaId& id, Time deadli
   if (records(0).empty()) {
     // The node that adds a volume can use it before that step has committed.
     if (!id.owner && !records(5).empty()) return Reason::kUnavailable;
-    if (id.owner) d_.ledger.count_owners(id.volume, false, outcome.reply.revision);
+    if (id.owner)
+      d_.ledger.count_owners(id.volume, meta::OwnerCounting::kStop, outcome.reply.revision);
     return Reason::kStale;
   }
   if (!records(4).empty()) d_.ledger.mark_removed(id.volume);
@@ -114,7 +115,9 @@ Result<QuotaEscrow::Usage> QuotaEscrow::usage(const QuotaId& id, Time deadline) 
 Result<void> QuotaEscrow::load_marks() {
   return scan_quota_keys(d_, keys_.marks(), [this](const meta::KeyValue& stored) {
     if (const auto key = keys_.parse(stored.key))
-      d_.ledger.count_owners(key->id.volume, true, stored.mod_revision);
+      d_.ledger.count_owners(key->id.volume,
+                             meta::decode_owner_mark(stored.value).value_or({}).counting(),
+                             stored.mod_revision);
   });
 }
 
@@ -307,15 +310,15 @@ Result<void> QuotaEscrow::obtain(const QuotaId& id, Amount more) {
   if (!id.owner) return obtain_one(id, more);
   ETCFS_CHECK(admit_owner(id));
   while (!d_.ledger.owner_fits(id, more)) {
-    const Result<void> obtained = obtain_one(id, owner_part(more));
+    const Result<void> obtained = obtain_one(id, more);
     if (!obtained && obtained.error() != Reason::kStale) return obtained;
   }
   return {};
 }
 
-Result<void> QuotaEscrow::obtain_all(const QuotaScope& scope, Amount more) {
-  for (std::optional id = d_.ledger.lacking(scope, more); id; id = d_.ledger.lacking(scope, more))
-    ETCFS_CHECK(obtain(*id, more));
+Result<void> QuotaEscrow::obtain_all(const QuotaScope& scope, Amount more, std::int64_t owned) {
+  while (const std::optional id = d_.ledger.lacking(scope, more, owned))
+    ETCFS_CHECK(obtain(*id, id->owner ? owner_part(more, owned) : more));
   return {};
 }
 

@@ -49,7 +49,8 @@ class QuotaEscrow {
   // Returns once the ledger has room for `more`, which lasts until the caller blocks, and knows the
   // overwrite mode. kQuota if the quota has no room. kStale if its volume no longer exists.
   Result<void> obtain(const QuotaId& id, Amount more);
-  Result<void> obtain_all(const QuotaScope& scope, Amount more);  // the same for each of them
+  Result<void> obtain_all(const QuotaScope& scope, Amount more,
+                          std::int64_t owned = 0);  // the same for each of them
   // Has the allowance stored, and waits for that briefly and at most until `deadline`, so that
   // overwrites do not depend on etcd.
   void learn_overwrite_mode(VolumeId volume, Time deadline);

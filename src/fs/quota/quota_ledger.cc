@@ -34,10 +34,12 @@ void QuotaLedger::close(VolumeId volume) {
   counting_.erase(volume);
 }
 
-void QuotaLedger::count_owners(VolumeId volume, bool on, Revision as_of) {
+void QuotaLedger::count_owners(VolumeId volume, meta::OwnerCounting how, Revision as_of) {
   Counting& counting = counting_[volume];
   if (as_of < counting.as_of) return;
   counting.as_of = as_of;
+  counting.metadata = how == meta::OwnerCounting::kStartWithMetadata;
+  const bool on = how != meta::OwnerCounting::kStop;
   if (std::exchange(counting.on, on) == on) return;
   close_owners(volume);
   if (!on) return;
@@ -46,24 +48,33 @@ void QuotaLedger::count_owners(VolumeId volume, bool on, Revision as_of) {
       for (const QuotaId& id : file.scope.owners()) account(id)->delayed += file.blocks;
 }
 
+std::int64_t QuotaLedger::owned_metadata(const std::optional<InodeSummary>& inode) const {
+  const auto found = inode ? counting_.find(inode->volume) : counting_.end();
+  if (found == counting_.end() || !found->second.metadata) return 0;
+  return meta::owned_metadata(inode->metadata, inode->mode, inode->nlink);
+}
+
 Amount QuotaLedger::charge_of(const InodeState& inode) const {
   const auto file = delayed_.find(inode.ino);
   return {.blocks = static_cast<std::int64_t>(mapped_blocks_(inode)) +
                     (file == delayed_.end() ? 0 : file->second.blocks),
-          .inodes = 1};
+          .inodes = 1,
+          .metadata = owned_metadata(inode.stored())};
 }
 
 bool QuotaLedger::owner_fits(const QuotaId& id, Amount more) const {
-  if ((more.blocks <= 0 && more.inodes <= 0) || !counts_owners(id.volume)) return true;
+  if ((more.blocks <= 0 && more.inodes <= 0 && more.metadata <= 0) || !counts_owners(id.volume))
+    return true;
   const auto found = accounts_.find(id);
-  return found != accounts_.end() && found->second->fits(owner_part(more));
+  return found != accounts_.end() && found->second->fits(more);
 }
 
-std::optional<QuotaId> QuotaLedger::lacking(const QuotaScope& scope, Amount more) {
+std::optional<QuotaId> QuotaLedger::lacking(const QuotaScope& scope, Amount more,
+                                            std::int64_t owned) {
   if (!fits(scope.volume, more)) return scope.volume;
   if (!counts_owners(scope.volume)) return std::nullopt;
   for (const QuotaId& id : scope.owners())
-    if (!owner_fits(id, more)) return id;
+    if (!owner_fits(id, owner_part(more, owned))) return id;
   return std::nullopt;
 }
 
@@ -115,7 +126,7 @@ void QuotaLedger::expect_free(const InodeState& inode, Amount resources) {
   const QuotaScope scope = QuotaScope::of(inode);
   expect_free(scope.volume, resources);
   if (!counts_owners(scope.volume)) return;
-  for (const QuotaId& id : scope.owners()) expect_free(id, owner_part(resources));
+  for (const QuotaId& id : scope.owners()) expect_free(id, resources);
 }
 
 void QuotaLedger::report_free(const QuotaId& id, const QuotaAccount& account) const {
@@ -129,7 +140,9 @@ void QuotaLedger::inode_changed(Ino ino, const Change<InodeSummary>& change) {
   if (const auto& inode = change.after ? change.after : change.before) {
     const Amount growth = usage_of(change.after) - usage_of(change.before);
     add(inode->volume, growth);
-    if (growth.inodes != 0) add_to_owners(QuotaScope::of(*inode), owner_part(growth));
+    const std::int64_t owned = owned_metadata(change.after) - owned_metadata(change.before);
+    if (growth.inodes != 0 || owned != 0)
+      add_to_owners(QuotaScope::of(*inode), owner_part(growth, owned));
   }
   if (next_) next_->inode_changed(ino, change);
 }

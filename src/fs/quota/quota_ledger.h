@@ -44,8 +44,10 @@ struct QuotaScope {
   std::uint32_t uid = 0, gid = 0;
 };
 
-// Metadata is charged to volumes alone.
-inline Amount owner_part(Amount amount) { return {amount.blocks, amount.inodes}; }
+// Owners count metadata in their own way: see meta::owned_metadata().
+inline Amount owner_part(Amount amount, std::int64_t owned) {
+  return {amount.blocks, amount.inodes, owned};
+}
 
 struct QuotaAccount {
   Amount usage;              // as of the last appended step
@@ -102,7 +104,7 @@ class QuotaLedger final : public RecordObserver {
   void close(VolumeId volume);  // with its owners
 
   // Starts or stops counting the owners of a volume, unless a later revision has decided that.
-  void count_owners(VolumeId volume, bool on, Revision as_of);
+  void count_owners(VolumeId volume, meta::OwnerCounting how, Revision as_of);
   bool counts_owners(VolumeId volume) const {
     const auto found = counting_.find(volume);
     return found != counting_.end() && found->second.on;
@@ -118,8 +120,8 @@ class QuotaLedger final : public RecordObserver {
   bool fits(VolumeId volume, Amount more) {
     return volume == VolumeId{} || (!is_removed(volume) && account(volume)->fits(more));
   }
-  // The first of the scope's quotas that has no room for `more`.
-  std::optional<QuotaId> lacking(const QuotaScope& scope, Amount more);
+  // The first of the scope's quotas that has no room for `more`, or for the `owned` metadata.
+  std::optional<QuotaId> lacking(const QuotaScope& scope, Amount more, std::int64_t owned = 0);
   bool owner_fits(const QuotaId& id, Amount more) const;
   // A store through a mapping cannot be refused in time, so it may split extents until the volume
   // has twice its metadata limit.
@@ -155,7 +157,7 @@ class QuotaLedger final : public RecordObserver {
 
  private:
   struct Counting {
-    bool on = false;
+    bool on = false, metadata = false;
     Revision as_of;
   };
   struct Delayed {
@@ -163,6 +165,7 @@ class QuotaLedger final : public RecordObserver {
     std::int64_t blocks = 0;
   };
 
+  std::int64_t owned_metadata(const std::optional<InodeSummary>& inode) const;
   void add(const QuotaId& id, Amount change);
   void add_to_owners(const QuotaScope& scope, Amount change);
   void report_free(const QuotaId& id, const QuotaAccount& account) const;

@@ -14,9 +14,11 @@ Result<void> QuotaState::set_volume(const meta::KeyValue& stored) {
 
 Result<void> QuotaState::set_owner(const meta::KeyValue& mark,
                                    const std::vector<meta::KeyValue>& limits) {
-  ETCFS_TRY(complete, meta::decode_owner_mark(mark.value));
+  ETCFS_TRY(const meta::OwnerMark state, meta::decode_owner_mark(mark.value));
+  complete = state.counted;
   if (!complete || limits.empty()) return {};
   ETCFS_TRY(limit, meta::decode_owner_limit(limits[0].value));
+  if (state.metadata) limit.metadata = meta::owner_metadata_limit(limit);
   return {};
 }
 

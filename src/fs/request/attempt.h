@@ -121,10 +121,10 @@ class Attempt {
     return Reason::kRetry;
   }
 
-  // The same for the volume, the user and the group.
-  Result<void> require_quota(const QuotaScope& scope, Amount more) {
-    if (!d_.escrow.ledger().lacking(scope, more)) return {};
-    need_task([this, scope, more] { return d_.escrow.obtain_all(scope, more); });
+  // The same for the volume, the user and the group. See meta::owned_metadata() for `owned`.
+  Result<void> require_quota(const QuotaScope& scope, Amount more, std::int64_t owned) {
+    if (!d_.escrow.ledger().lacking(scope, more, owned)) return {};
+    need_task([this, scope, more, owned] { return d_.escrow.obtain_all(scope, more, owned); });
     return Reason::kRetry;
   }
   // kRetry unless this user and group have room for the inode, which the body then gives to them.

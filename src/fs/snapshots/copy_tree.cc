@@ -92,9 +92,25 @@ Result<Ino> CopyTree::content_of(Ino ino) {
   return content;
 }
 
+Result<std::uint32_t> CopyTree::flags(Ino ino) {
+  ETCFS_TRY(const Ino content, content_of(ino));
+  return tree_of(content).flags(content);
+}
+
+Result<std::string> CopyTree::getxattr(Ino ino, std::string_view name) {
+  ETCFS_TRY(const Ino content, content_of(ino));
+  return tree_of(content).getxattr(content, name);
+}
+
+Result<std::string> CopyTree::listxattr(const Caller& caller, Ino ino) {
+  ETCFS_TRY(const Ino content, content_of(ino));
+  return tree_of(content).listxattr(caller, content);
+}
+
 Result<AttrReply> CopyTree::getattr(Ino root) {
+  if (!may_be_copy(root)) return d_.live.getattr(root);
   ETCFS_TRY(const Ino content, content_of(root));
-  Result<AttrReply> found = (content == root ? d_.live : d_.snapshots).getattr(content);
+  Result<AttrReply> found = tree_of(content).getattr(content);
   // The other snapshots and the commands need a root, even if the shown manifest is damaged.
   if (!found && content != root && is_unreadable(found.error())) found = d_.live.getattr(root);
   ETCFS_TRY(AttrReply reply, std::move(found));
@@ -105,6 +121,7 @@ Result<AttrReply> CopyTree::getattr(Ino root) {
 }
 
 Result<Entry> CopyTree::lookup(const Caller& caller, Ino root, std::string_view name) {
+  if (!may_be_copy(root)) return corrected(d_.live.lookup(caller, root, name));
   ETCFS_TRY(const Ino content, content_of(root));
   if (content == root) return may_be_copy(root) ? Entry{} : d_.live.lookup(caller, root, name);
   ETCFS_TRY(Entry entry, d_.snapshots.lookup(caller, content, name));
@@ -113,6 +130,7 @@ Result<Entry> CopyTree::lookup(const Caller& caller, Ino root, std::string_view 
 }
 
 Result<OpenReply> CopyTree::opendir(Ino root) {
+  if (!may_be_copy(root)) return d_.live.opendir(root);
   ETCFS_CHECK(find(root.family()));
   ETCFS_TRY(const OpenReply opened, d_.live.opendir(root));
   return may_be_copy(root) ? OpenReply{.handle = opened.handle} : opened;
@@ -141,7 +159,8 @@ Result<bool> CopyTree::list_dots(Ino root, std::uint64_t offset, const DirFiller
 
 Result<void> CopyTree::readdir(Ino root, std::uint64_t offset, bool plus, const DirFiller& fill) {
   ETCFS_TRY(Ino content, content_of(root));
-  if (content == root && !may_be_copy(root)) return d_.live.readdir(root, offset, plus, fill);
+  if (content == root && !may_be_copy(root))
+    return d_.live.readdir(root, offset, plus, corrected(fill));
   if (offset < kAfterDots) {
     ETCFS_TRY(const bool room, list_dots(root, offset, fill));
     if (!room) return {};

@@ -1,6 +1,5 @@
-// CopyTree: the root directories of read-only volumes. That of a replicated copy shows the root of
-// its newest received snapshot (docs/architecture/replication.md). Any other is left to the live
-// tree.
+// CopyTree: the live tree, except that the root of a replicated copy shows the root of its newest
+// received snapshot (docs/architecture/replication.md).
 #pragma once
 
 #include <map>
@@ -13,7 +12,7 @@
 
 namespace etcfs::fs {
 
-class CopyTree {
+class CopyTree final : public Tree {
  public:
   struct Deps {
     const volume::Catalog& catalog;
@@ -26,19 +25,39 @@ class CopyTree {
   };
   explicit CopyTree(const Deps& deps) : d_(deps) {}
 
-  // Whether the remaining functions must serve this inode. Does not block.
-  bool may_be_copy(Ino ino) const;
-  // These correct what the live tree says about any inode. They do not block.
+  // Corrects what the live tree says about any inode. Does not block.
   void correct(Ino ino, Attr& attr, Nanos& timeout) const;
-  Result<Entry> corrected(Result<Entry> entry) const;
-  DirFiller corrected(const DirFiller& fill) const;  // which must outlive the result
 
-  // The inode that has the attributes of this one.
-  Result<Ino> content_of(Ino ino);
-  Result<AttrReply> getattr(Ino root);
-  Result<Entry> lookup(const Caller& caller, Ino root, std::string_view name);
-  Result<OpenReply> opendir(Ino root);
-  Result<void> readdir(Ino root, std::uint64_t offset, bool plus, const DirFiller& fill);
+  Result<Entry> lookup(const Caller& caller, Ino parent, std::string_view name) override;
+  Result<Entry> lookup_handle(Ino ino) override { return corrected(d_.live.lookup_handle(ino)); }
+  Result<Entry> lookup_parent(Ino ino) override { return corrected(d_.live.lookup_parent(ino)); }
+  void add_reference(Ino ino, Ino parent) override { d_.live.add_reference(ino, parent); }
+
+  Result<AttrReply> getattr(Ino ino) override;
+  Result<std::uint32_t> flags(Ino ino) override;
+  Result<std::string> readlink(Ino ino) override { return d_.live.readlink(ino); }
+  Result<std::string> getxattr(Ino ino, std::string_view name) override;
+  Result<std::string> listxattr(const Caller& caller, Ino ino) override;
+  Result<StatFs> statfs(Ino ino) override { return d_.live.statfs(ino); }
+
+  Result<OpenReply> open(const Caller& caller, Ino ino, int open_flags) override {
+    return d_.live.open(caller, ino, open_flags);
+  }
+  Result<ReadReply> read(Ino ino, Handle handle, std::uint64_t offset, std::size_t size,
+                         bool direct) override {
+    return d_.live.read(ino, handle, offset, size, direct);
+  }
+  Result<std::uint64_t> lseek(Ino ino, std::uint64_t offset, SeekWhat what) override {
+    return d_.live.lseek(ino, offset, what);
+  }
+  Result<void> fsync(Ino ino, Handle handle, bool data_only) override {
+    return d_.live.fsync(ino, handle, data_only);
+  }
+
+  Result<OpenReply> opendir(Ino ino) override;
+  Result<void> readdir(Ino ino, std::uint64_t offset, bool plus, const DirFiller& fill) override;
+  Result<void> fsyncdir(Handle handle) override { return d_.live.fsyncdir(handle); }
+  Result<void> releasedir(Handle handle) override { return d_.live.releasedir(handle); }
 
  private:
   struct Copy {
@@ -48,6 +67,11 @@ class CopyTree {
     std::optional<Attr> attr;
   };
 
+  bool may_be_copy(Ino ino) const;  // whether it is the root of a read-only volume that may be one
+  Result<Entry> corrected(Result<Entry> entry) const;
+  DirFiller corrected(const DirFiller& fill) const;  // which must outlive the result
+  Result<Ino> content_of(Ino ino);  // the inode that has the attributes of this one
+  Tree& tree_of(Ino content) const { return meta::in_snapshots(content) ? d_.snapshots : d_.live; }
   Result<Copy*> find(VolumeId id);
   Result<bool> is_current(VolumeId id, const Copy& copy) const;
   Revision intent_for(VolumeId id) const;

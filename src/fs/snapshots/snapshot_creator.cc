@@ -45,11 +45,14 @@ Result<SnapshotCreator::Created> SnapshotCreator::create(const meta::ControlRequ
                                       .label = request.label},
                            .temporary = request.temporary}};
   meta::SnapshotInfo& info = created.info;
-  if (request.replica && request.operation != meta::ControlOperation::kCreateSnapshot) {
+  info.record.scheduled_hour = scheduled_hour;
+  if (request.carried && request.operation == meta::ControlOperation::kReceiveSnapshot) {
+    info.record.created = request.carried->created;
+    info.record.scheduled_hour = request.carried->scheduled_hour;
+  } else if (request.replica && request.operation != meta::ControlOperation::kCreateSnapshot) {
     info.record.replica = request.replica;
     info.record.holds = {meta::kReplicationHold};
   }
-  info.record.scheduled_hour = scheduled_hour;
   const Result<block::BlockSet> blocks =
       build_manifest(d_.services, info.id, intent.modified, info.record, request, task);
   const Result<std::set<ArenaNo>> pinned =

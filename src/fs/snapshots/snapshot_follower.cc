@@ -48,8 +48,7 @@ Result<void> SnapshotFollower::follow() {
   for (const StoredJob& job : jobs) {
     const bool awaits_freeze = job.kind == JobKind::kCreate && !job.record.reading;
     if (job.record.owners != meta::OwnerCounting::kUnchanged) {
-      d_.quota.count_owners(job.number, job.record.owners == meta::OwnerCounting::kStart,
-                            job.modified);
+      d_.quota.count_owners(job.number, job.record.owners, job.modified);
       newest = std::max(newest, job.modified);
     }
     if (job.kind == JobKind::kCreate) {

@@ -69,13 +69,20 @@ Result<Entry> SnapshotTree::entry_of(SnapshotView& view, Ino ino) {
 
 template <class Body>
 auto SnapshotTree::with_view(Ino ino, const Body& body)
-    -> decltype(body(std::declval<SnapshotView&>())) {
+    -> decltype(body(std::declval<SnapshotView&>(), ino)) {
   const GatePass pass = d_.lifecycle.enter();
   if (!pass) return Reason::kShutdown;
-  ETCFS_TRY(const ViewRef view, d_.views.open(ino.family()));
-  auto result = body(*view);
-  ETCFS_CHECK(d_.views.confirm(*view));
-  return result;
+  const auto attempt = [&](Ino at) -> decltype(body(std::declval<SnapshotView&>(), ino)) {
+    ETCFS_TRY(const ViewRef view, d_.views.open(at.family()));
+    auto result = body(*view, at);
+    ETCFS_CHECK(d_.views.confirm(*view));
+    return result;
+  };
+  for (Ino at = d_.successors.current(ino);;) {
+    auto result = attempt(at);
+    if (result || result.error() != Reason::kStale) return result;
+    ETCFS_TRY(at, d_.successors.follow(ino, at));
+  }
 }
 
 Result<std::optional<Entry>> SnapshotTree::enter(Ino directory) {
@@ -95,7 +102,8 @@ Result<Entry> SnapshotTree::enter_backups() {
 }
 
 Result<std::shared_ptr<const meta::Inode>> SnapshotTree::record(Ino ino) {
-  if (!is_index(ino)) return with_view(ino, [ino](SnapshotView& view) { return view.inode(ino); });
+  if (!is_index(ino))
+    return with_view(ino, [](SnapshotView& view, Ino at) { return view.inode(at); });
   // Only root may enter: a backup has the files of all volumes, with their former permissions.
   if (ino == index_of({}))
     return std::make_shared<const meta::Inode>(meta::Inode{.mode = S_IFDIR | 0500, .nlink = 1});
@@ -123,8 +131,12 @@ Result<VolumeId> SnapshotTree::lineage_of(Ino index) {
 
 Result<AttrReply> SnapshotTree::getattr(Ino ino) {
   if (!is_index(ino)) {
-    ETCFS_TRY(const Entry entry,
-              with_view(ino, [&](SnapshotView& view) { return entry_of(view, ino); }));
+    // The kernel asks before it enters a directory. Damage of its entries only ends the succession.
+    ETCFS_TRY(Entry entry, with_view(ino, [&](SnapshotView& view, Ino at) {
+                if (at == ino && ino.is_directory()) (void)d_.successors.remember(view, ino);
+                return entry_of(view, at);
+              }));
+    if (const auto origin = d_.successors.origin_of(ino)) entry.attr.ino = origin->st_ino;
     return AttrReply{entry.attr, entry.attr_timeout};
   }
   ETCFS_TRY(const auto inode, record(ino));
@@ -144,8 +156,8 @@ Result<Entry> SnapshotTree::lookup(const Caller&, Ino parent, std::string_view n
     const Result<Entry> entry = lookup_handle(Ino(id, 0));
     return !entry && entry.error() == Reason::kStale ? Reason::kNotFound : entry;
   }
-  return with_view(parent, [&](SnapshotView& view) -> Result<Entry> {
-    ETCFS_TRY(const auto dirent, view.manifest().entry(view.stored(parent), name));
+  return with_view(parent, [&](SnapshotView& view, Ino at) -> Result<Entry> {
+    ETCFS_TRY(const auto dirent, view.manifest().entry(view.stored(at), name));
     if (!dirent) return Entry{};  // not cached, so that its removal can fail with EROFS
     ETCFS_TRY(const Ino ino, view.shown(dirent->ino));
     return entry_of(view, ino);
@@ -155,12 +167,12 @@ Result<Entry> SnapshotTree::lookup(const Caller&, Ino parent, std::string_view n
 Result<Ino> SnapshotTree::parent_of(Ino directory) {
   if (directory == index_of({})) return kRootIno;
   if (is_index(directory)) return Ino(volume_of(directory), 0);
-  return with_view(directory, [this, directory](SnapshotView& view) -> Result<Ino> {
-    if (directory == view.root()) {
+  return with_view(directory, [this](SnapshotView& view, Ino at) -> Result<Ino> {
+    if (at == view.root()) {
       ETCFS_TRY(const VolumeId volume, d_.catalog.current_number(view.record().volume));
       return index_of(volume);
     }
-    ETCFS_TRY(const auto inode, view.inode(directory));
+    ETCFS_TRY(const auto inode, view.inode(at));
     if (view.is_in_copy() && inode->parent == view.manifest().root()) {
       ETCFS_TRY(const VolumeId copy, d_.catalog.current_number(view.record().volume));
       return Ino(copy, 0);
@@ -198,7 +210,11 @@ Result<std::string> SnapshotTree::listxattr(const Caller& caller, Ino ino) {
 
 Result<OpenReply> SnapshotTree::open(const Caller& caller, Ino ino, int open_flags) {
   if ((open_flags & O_ACCMODE) != O_RDONLY || (open_flags & O_TRUNC)) return Reason::kReadOnly;
-  ETCFS_CHECK(record(ino));
+  ETCFS_CHECK(with_view(ino, [&](SnapshotView& view, Ino at) -> Result<void> {
+    ETCFS_CHECK(view.inode(at));
+    if (at == ino) (void)d_.successors.remember(view, ino);
+    return {};
+  }));
   const Handle handle = d_.opens.open(ino, open_flags, /*directory=*/false, /*direct=*/false);
   d_.reply_cache.record(caller, ino, handle);
   return OpenReply{.handle = handle, .keep_cache = true};
@@ -211,15 +227,15 @@ Result<OpenReply> SnapshotTree::opendir(Ino ino) {
 
 Result<ReadReply> SnapshotTree::read(Ino ino, Handle, std::uint64_t offset, std::size_t size,
                                      bool) {
-  auto data = with_view(ino, [&](SnapshotView& view) -> Result<ReadReply> {
-    ETCFS_TRY(const auto inode, view.inode(ino));
+  auto data = with_view(ino, [&](SnapshotView& view, Ino at) -> Result<ReadReply> {
+    ETCFS_TRY(const auto inode, view.inode(at));
     ReadReply reply;
     if (offset >= inode->size || size == 0) return reply;
     const std::uint64_t bytes = std::min<std::uint64_t>(size, inode->size - offset);
     const std::uint64_t first = offset >> kBlockShift, end = blocks_of(offset + bytes);
     block::Buffer& buffer =
         reply.owned.emplace_back(block::Buffer::scratch((end - first) << kBlockShift));
-    volume::ExtentCursor extents = view.extents(ino, *inode);
+    volume::ExtentCursor extents = view.extents(at, *inode);
     for (std::uint64_t b = first; b < end;) {
       ETCFS_TRY(const MapRun run, load_run(extents, b, end));
       const auto into =
@@ -240,18 +256,18 @@ Result<ReadReply> SnapshotTree::read(Ino ino, Handle, std::uint64_t offset, std:
 }
 
 Result<std::string> SnapshotTree::path_of(Ino ino) {
-  return with_view(ino, [&](SnapshotView& view) -> Result<std::string> {
+  return with_view(ino, [&](SnapshotView& view, Ino at) -> Result<std::string> {
     ETCFS_TRY(const auto place, d_.catalog.place_of(view.record()));
     return d_.damage.path_of(place.first) + (view.is_in_copy() ? "" : place.second) +
-           view.manifest().path_of(view.stored(ino));
+           view.manifest().path_of(view.stored(at));
   });
 }
 
 Result<std::uint64_t> SnapshotTree::lseek(Ino ino, std::uint64_t offset, SeekWhat what) {
-  return with_view(ino, [&](SnapshotView& view) -> Result<std::uint64_t> {
-    ETCFS_TRY(const auto inode, view.inode(ino));
-    ETCFS_TRY(const FileSummary summary, d_.views.summary(view, ino, *inode));
-    volume::ExtentCursor extents = view.extents(ino, *inode);
+  return with_view(ino, [&](SnapshotView& view, Ino at) -> Result<std::uint64_t> {
+    ETCFS_TRY(const auto inode, view.inode(at));
+    ETCFS_TRY(const FileSummary summary, d_.views.summary(view, at, *inode));
+    volume::ExtentCursor extents = view.extents(at, *inode);
     Result<MapRun> run = MapRun{};
     auto found = seek_in(inode->size, offset, what, [&](std::uint64_t block, std::uint64_t end) {
       const MapRun rest{MapRun::Kind::kData, end - block};
@@ -289,11 +305,14 @@ Result<void> SnapshotTree::readdir(Ino ino, std::uint64_t offset, bool plus,
     if (!fill({"..", parent, FileType::kDirectory, kFirstOffset})) return {};
   }
   if (is_index(ino)) return list_snapshots(ino, offset, fill);
-  return with_view(ino, [&](SnapshotView& view) {
+  bool begun = false;
+  return with_view(ino, [&](SnapshotView& view, Ino at) -> Result<void> {
+    if (std::exchange(begun, true)) return Reason::kStale;  // the reply has unconfirmed entries
+    ETCFS_TRY(const Successors::Listing listing, d_.successors.listing(ino, view, at));
     const auto add = [&](const volume::Manifest::Entry& stored) -> Result<bool> {
       DirItem item{.name = stored.name,
                    .type = static_cast<FileType>(stored.dirent.type),
-                   .next_offset = kFirstOffset + stored.position + 1};
+                   .next_offset = kFirstOffset + listing.offset_of(stored.position + 1)};
       ETCFS_TRY(item.ino, view.shown(stored.dirent.ino));
       if (!plus && item.type != FileType::kRegular) return fill(item);
       ETCFS_TRY(const Entry entry, entry_of(view, item.ino));
@@ -301,7 +320,9 @@ Result<void> SnapshotTree::readdir(Ino ino, std::uint64_t offset, bool plus,
       if (plus) item.entry = &entry;
       return fill(item);
     };
-    return view.manifest().list(view.stored(ino), add, offset - std::min(offset, kFirstOffset));
+    if (offset <= kFirstOffset) return view.manifest().list(view.stored(at), add);
+    ETCFS_TRY(const std::uint64_t position, listing.position_of(offset - kFirstOffset));
+    return view.manifest().list(view.stored(at), add, position);
   });
 }
 

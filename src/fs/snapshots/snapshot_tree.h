@@ -6,7 +6,7 @@
 #include "fs/open/open_file_table.h"
 #include "fs/request/operation_runner.h"
 #include "fs/request/reply_cache.h"
-#include "fs/snapshots/snapshot_views.h"
+#include "fs/snapshots/successors.h"
 #include "fs/tree.h"
 
 namespace etcfs::fs {
@@ -22,6 +22,7 @@ class SnapshotTree final : public Tree {
     ReplyCache& reply_cache;
     OperationRunner& runner;
     SnapshotViews& views;
+    Successors& successors;
     Tree& live;
   };
   explicit SnapshotTree(const Deps& deps) : d_(deps) {}
@@ -55,9 +56,9 @@ class SnapshotTree final : public Tree {
   Result<void> releasedir(Handle) override { return {}; }
 
  private:
-  // Runs `body` on the inode's view, and confirms its result.
+  // Runs `body` on the view and the number of the inode or its successor, and confirms its result.
   template <class Body>
-  auto with_view(Ino ino, const Body& body) -> decltype(body(std::declval<SnapshotView&>()));
+  auto with_view(Ino ino, const Body& body) -> decltype(body(std::declval<SnapshotView&>(), ino));
   Result<std::shared_ptr<const meta::Inode>> record(Ino ino);
   Result<Entry> entry_of(SnapshotView& view, Ino ino);
   Result<VolumeId> lineage_of(Ino index);

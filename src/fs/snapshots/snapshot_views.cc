@@ -60,6 +60,7 @@ Result<FileSummary> SnapshotView::summarize(Ino shown, const meta::Inode& inode)
     return Result<void>();
   }));
   end_run();
+  summary.version = hash;
   if (S_ISREG(inode.mode) && inode.nlink == 1) summary.st_ino = Ino{kVersionBase | hash >> 4};
   return summary;
 }

@@ -16,6 +16,7 @@ namespace etcfs::fs {
 struct FileSummary {
   Ino st_ino;  // an unchanged file has the same one in all snapshots
   std::uint64_t blocks = 0;
+  std::uint64_t version = 0;  // a hash, which stays until the file changes
 };
 
 class SnapshotView {

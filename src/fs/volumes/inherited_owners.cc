@@ -14,8 +14,8 @@ Result<void> InheritedOwners::read(VolumeId source) {
 
 void InheritedOwners::announce(VolumeId id, meta::Job& job, meta::Txn& txn) const {
   if (limits_.empty()) return;
-  job.owners = meta::OwnerCounting::kStart;
-  txn.success.emplace_back(meta::PutOp{keys_.mark(id), meta::encode_owner_mark(true)});
+  job.owners = mark_.counting();
+  txn.success.emplace_back(meta::PutOp{keys_.mark(id), meta::encode(mark_)});
 }
 
 Result<void> InheritedOwners::finish(VolumeId id, const JobBoard& board, Revision announced,
@@ -24,7 +24,7 @@ Result<void> InheritedOwners::finish(VolumeId id, const JobBoard& board, Revisio
   const auto put = [&writer](std::string key, std::string value) {
     return writer.put(std::move(key), std::move(value));
   };
-  ETCFS_CHECK(volume::put_owner_records(keys_, id, limits_, tally_.sums(), put));
+  ETCFS_CHECK(volume::put_owner_records(keys_, id, limits_, tally_.sums(mark_.metadata), put));
   return board.await_acks(announced, [&task](const NodeName& node) {
     return task.wait_for("node " + in_quotes(node));
   });
@@ -33,6 +33,8 @@ Result<void> InheritedOwners::finish(VolumeId id, const JobBoard& board, Revisio
 Result<void> InheritedOwners::read_at(VolumeId source, Revision at) {
   ETCFS_TRY(const VolumeId id, catalog_.current_number(source, at));
   ETCFS_TRY(limits_, volume::owner_limits(catalog_, id, at));
+  ETCFS_TRY(const auto mark, catalog_.get(keys_.mark(id), at));
+  mark_.metadata = mark && meta::decode_owner_mark(mark->value).value_or({}).metadata;
   return {};
 }
 

@@ -39,6 +39,7 @@ class InheritedOwners {
   const volume::Catalog& catalog_;
   const meta::QuotaKeys keys_;
   volume::OwnerAmounts limits_;
+  meta::OwnerMark mark_{.counted = true};
   volume::OwnerTally tally_;
 };
 

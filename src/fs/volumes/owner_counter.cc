@@ -50,11 +50,11 @@ Result<void> OwnerCounter::start(const StoredJob& job, Task& task) const {
   const VolumeId id = job.number;
   ETCFS_TRY(const auto mark, d_.catalog.get(keys_.mark(id)));
   if (!mark) return Reason::kConflict;
-  ETCFS_TRY(const bool counted, meta::decode_owner_mark(mark->value));
+  ETCFS_TRY(const meta::OwnerMark state, meta::decode_owner_mark(mark->value));
   ETCFS_CHECK(task.wait_for("the nodes that have written to the volume"));
-  if (!counted) {
+  if (!state.counted) {
     ETCFS_CHECK(d_.escrow.recall(id));  // see QuotaEscrow::cover_owners()
-    ETCFS_CHECK(count(job, mark->mod_revision, task));
+    ETCFS_CHECK(count(job, mark->mod_revision, state.metadata, task));
   }
   ETCFS_TRY(const Revision at, d_.catalog.revision());
   ETCFS_TRY(const auto limits, volume::owner_limits(d_.catalog, id, at));
@@ -64,15 +64,17 @@ Result<void> OwnerCounter::start(const StoredJob& job, Task& task) const {
 
 // Every node now stores its changes, and none folds keys. The error of each owner's sum is thus the
 // same at every revision, and a repeated attempt stores the same values.
-Result<void> OwnerCounter::count(const StoredJob& job, Revision marked, Task& task) const {
+Result<void> OwnerCounter::count(const StoredJob& job, Revision marked, bool metadata,
+                                 Task& task) const {
   const VolumeId id = job.number;
   ETCFS_TRY(const Revision at, d_.catalog.revision());
   ETCFS_TRY(const meta::Amount total, d_.catalog.usage(id, at));
-  ETCFS_TRY(auto counted, volume::count_owners(d_.catalog, id, at, [&](std::uint64_t inodes) {
+  ETCFS_TRY(const auto tally, volume::count_owners(d_.catalog, id, at, [&](std::uint64_t inodes) {
               if (inodes % kCountedPerYield == 0) rt::yield_to_all();
               return task.report("counting files", inodes,
                                  static_cast<std::uint64_t>(total.inodes));
             }));
+  volume::OwnerAmounts counted = tally.sums(metadata);
   ETCFS_TRY(auto stored, volume::stored_owner_usage(d_.catalog, id, at));
   const meta::Compare unchanged_mark = unchanged(keys_.mark(id), marked);
   volume::BulkWriter writer(
@@ -84,9 +86,10 @@ Result<void> OwnerCounter::count(const StoredJob& job, Revision marked, Task& ta
         writer.put(keys_.folded_usage({id, owner}),
                    meta::encode(counted[owner] - stored.all[owner] + stored.folded[owner])));
   ETCFS_CHECK(writer.finish());
-  return d_.board.commit(job,
-                         {.compares = {unchanged_mark},
-                          .success = {meta::PutOp{keys_.mark(id), meta::encode_owner_mark(true)}}});
+  return d_.board.commit(
+      job,
+      {.compares = {unchanged_mark},
+       .success = {meta::PutOp{keys_.mark(id), meta::encode(meta::OwnerMark{true, metadata})}}});
 }
 
 }  // namespace etcfs::fs

@@ -28,7 +28,7 @@ class OwnerCounter {
 
  private:
   Result<void> start(const StoredJob& job, Task& task) const;
-  Result<void> count(const StoredJob& job, Revision marked, Task& task) const;
+  Result<void> count(const StoredJob& job, Revision marked, bool metadata, Task& task) const;
 
   const Deps d_;
   const meta::QuotaKeys keys_;

@@ -1,6 +1,7 @@
 #include "fs/volumes/owner_limits.h"
 
 #include "fs/volumes/volume_loader.h"
+#include "meta/schema/features.h"
 #include "volume/extent_cursor.h"
 #include "volume/owner_usage.h"
 #include "volume/replicas.h"
@@ -35,7 +36,22 @@ Result<volume::OwnerAmounts> count_snapshot_owners(const OwnerLimits::Deps& d,
           ETCFS_CHECK(volume::ExtentCursor(*manifest, ino, inode).for_each(add));
         return note_counted(task, ++inodes, snapshot.record.usage);
       }));
-  return tally.sums();
+  return tally.sums(/*with_metadata=*/true);
+}
+
+// The mark with which a count begins.
+Result<meta::OwnerMark> new_mark(const OwnerLimits::Deps& d) {
+  const Result<void> upgraded = d.limits.require_feature(meta::kFeatureOwnerMetadata);
+  if (!upgraded && upgraded.error() != Reason::kNotSupported) return upgraded.failure();
+  return meta::OwnerMark{.metadata = upgraded.has_value()};
+}
+
+meta::OwnerInfo owner_info(meta::Owner owner, Amount usage, Amount limit, bool with_metadata) {
+  return {owner,
+          {usage.blocks, usage.inodes},
+          {limit.blocks, limit.inodes},
+          with_metadata ? usage.metadata : 0,
+          with_metadata ? meta::owner_metadata_limit(limit) : 0};
 }
 
 }  // namespace
@@ -70,7 +86,9 @@ Result<Amount> OwnerLimits::change(const QuotaId& id, const meta::ControlRequest
   ETCFS_CHECK(d_.counter.await(id.volume, task));
   const std::string mark_key = keys_.mark(id.volume), limit_key = keys_.limit(id.volume, *id.owner);
   ETCFS_TRY(const auto mark, d_.catalog.get(mark_key));
-  ETCFS_TRY(const bool counted, mark ? meta::decode_owner_mark(mark->value) : Result<bool>(false));
+  ETCFS_TRY(const meta::OwnerMark state,
+            mark ? meta::decode_owner_mark(mark->value) : new_mark(d_));
+  const bool counted = state.counted;
   ETCFS_TRY(const auto stored, d_.catalog.get(limit_key));
   ETCFS_TRY(const Amount old, stored ? meta::decode_owner_limit(stored->value) : Amount{});
   const Amount limit = requested_limit(request, old);
@@ -83,12 +101,12 @@ Result<Amount> OwnerLimits::change(const QuotaId& id, const meta::ControlRequest
   else
     txn.success.emplace_back(meta::PutOp{limit_key, meta::encode(limit)});
   if (needed) {
-    txn.success.emplace_back(meta::PutOp{mark_key, meta::encode_owner_mark(counted)});
+    txn.success.emplace_back(meta::PutOp{mark_key, meta::encode(state)});
     txn.success.emplace_back(meta::PutOp{keys_.recall(id)});
   } else {
     txn.success.emplace_back(meta::DeleteOp{mark_key});
   }
-  if (needed && !counted) put_job(id.volume, meta::OwnerCounting::kStart, txn);
+  if (needed && !counted) put_job(id.volume, state.counting(), txn);
   if (!needed && mark) put_job(id.volume, meta::OwnerCounting::kStop, txn);
   return limit;
 }
@@ -119,7 +137,7 @@ Result<std::vector<meta::OwnerInfo>> OwnerLimits::set(const meta::ControlRequest
   }
   for (;;) {
     const auto usage = d_.escrow.usage(id, rt::now() + kOwnerUsageTimeout);
-    if (usage) info.usage = usage->used;
+    if (usage) info = owner_info(info.owner, usage->used, info.limit, usage->limit.metadata != 0);
     if (usage || usage.error() != Reason::kUnavailable) return std::vector{info};
     ETCFS_CHECK(d_.catalog.revision());  // waits for etcd
   }
@@ -130,8 +148,9 @@ Result<std::vector<meta::OwnerInfo>> OwnerLimits::recount(VolumeId volume, Task&
     ETCFS_CHECK(d_.counter.await(id, task));
     ETCFS_TRY(const auto mark, d_.catalog.get(keys_.mark(id)));
     if (!mark) return {};  // nothing is stored
-    txn.success.emplace_back(meta::PutOp{keys_.mark(id), meta::encode_owner_mark(false)});
-    put_job(id, meta::OwnerCounting::kStart, txn);
+    ETCFS_TRY(const meta::OwnerMark next, new_mark(d_));
+    txn.success.emplace_back(meta::PutOp{keys_.mark(id), meta::encode(next)});
+    put_job(id, next.counting(), txn);
     return {};
   };
   ETCFS_TRY(const auto edited, d_.editor.edit(volume, task, edit));
@@ -148,6 +167,8 @@ Result<std::vector<meta::OwnerInfo>> OwnerLimits::list_at(VolumeId volume, Revis
   ETCFS_TRY(const auto shown, volume::shown_snapshot(d_.catalog, id, found.record, at));
   ETCFS_TRY(auto limits, volume::owner_limits(d_.catalog, id, at));
   ETCFS_TRY(const auto mark, d_.catalog.get(keys_.mark(id), at));
+  const meta::OwnerMark state =
+      mark ? meta::decode_owner_mark(mark->value).value_or({}) : meta::OwnerMark{};
   volume::OwnerAmounts usage;
   if (shown) {
     auto counted = count_snapshot_owners(d_, *shown, at, task);
@@ -155,19 +176,21 @@ Result<std::vector<meta::OwnerInfo>> OwnerLimits::list_at(VolumeId volume, Revis
     if (!still && still.error() != Reason::kNotFound) return still.error();
     if (!still || still->record.removed) return Reason::kCompacted;  // its blocks may be reused
     ETCFS_TRY(usage, std::move(counted));
-  } else if (mark && meta::decode_owner_mark(mark->value).value_or(false)) {
+  } else if (state.counted) {
     ETCFS_TRY(auto stored, volume::stored_owner_usage(d_.catalog, id, at));
     usage = std::move(stored.all);
   } else {
     ETCFS_TRY(const Amount total, d_.catalog.usage(id, at));
-    ETCFS_TRY(usage, volume::count_owners(d_.catalog, id, at, [&](std::uint64_t inodes) {
+    ETCFS_TRY(const auto tally, volume::count_owners(d_.catalog, id, at, [&](std::uint64_t inodes) {
                 return note_counted(task, inodes, total);
               }));
+    usage = tally.sums(state.metadata);
   }
   for (const auto& [owner, limit] : limits) usage.try_emplace(owner);
   std::vector<meta::OwnerInfo> owners;
   for (const auto& [owner, used] : usage)
-    if (used != Amount{} || limits.contains(owner)) owners.push_back({owner, used, limits[owner]});
+    if (used != Amount{} || limits.contains(owner))
+      owners.push_back(owner_info(owner, used, limits[owner], state.metadata));
   return owners;
 }
 

@@ -13,7 +13,7 @@ class OwnerLimits {
   struct Deps {
     meta::CommitStream& stream;
     block::Device& device;
-    const StoreLimits& limits;
+    StoreLimits& limits;
     const volume::Catalog& catalog;
     const JobBoard& board;
     const VolumeEditor& editor;

@@ -35,7 +35,8 @@ Result<void> ReplicaService::serve(meta::ControlRequest request, Task& task,
   if (request.operation == kPromoteSnapshot)
     return promote(request.volume, request.snapshot, task, reply);
   if (request.operation == kSetCopy) return set_copy(request, task, reply);
-  if (!request.replica || request.replica->peer.size() > 16 * kKiB)
+  if (!request.replica ||
+      request.replica->peer.size() + request.replica->peer_name.size() > 16 * kKiB)
     return invalid("the request has no valid link");
   if (request.operation == kDemoteVolume) return demote(std::move(request), task, reply);
   if (request.operation == kBeginSending || request.operation == kReceiveSnapshot)

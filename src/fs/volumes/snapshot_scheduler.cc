@@ -89,7 +89,10 @@ Result<std::vector<VolumeId>> SnapshotScheduler::find_work(Known& known) const {
 Result<std::vector<SnapshotId>> SnapshotScheduler::removable(VolumeId id, meta::Schedule schedule,
                                                              const ScheduledSnapshots& snapshots,
                                                              const Known& known) const {
-  std::vector<SnapshotId> expired = volume::expired_snapshots(schedule, snapshots);
+  const bool any_carried = std::ranges::any_of(snapshots, [&known](const auto& taken) {
+    return known.contains(taken.first) && known.at(taken.first).is_carried_from_schedule();
+  });
+  std::vector<SnapshotId> expired = volume::expired_snapshots(schedule, snapshots, any_carried);
   if (expired.empty()) return expired;
   ETCFS_TRY(const std::int64_t damaged, volume::last_damage_time(d_.catalog, id));
   std::erase_if(expired, [&](SnapshotId snapshot) {

@@ -102,9 +102,9 @@ Result<void> VolumeService::check(const meta::ControlRequest& request) const {
   if (request.replica || ReplicaService::serves(op))
     for (const std::uint64_t feature : ReplicaService::kFeatures) ETCFS_CHECK(require(feature));
   if (op == Op::kListVolumes || op == Op::kListSnapshots || op == Op::kDescribeReplicas) return {};
-  if (op == Op::kListOwners) return {};
+  if (op == Op::kListOwners || op == Op::kReadUnverified) return {};
   if (op == Op::kSetOwnerLimit) ETCFS_CHECK(require(meta::kFeatureOwnerQuota));
-  if (op == Op::kSetCopy) ETCFS_CHECK(require(meta::kFeatureCopySettings));
+  if (op == Op::kSetCopy || request.carried) ETCFS_CHECK(require(meta::kFeatureCopySettings));
   if (d_.read_only()) return Err(Reason::kReadOnly, "the mount is read-only");
   if (names_volume(op) || takes_snapshot(request))
     if (const Result<void> valid = check_name(request.name); !valid)
@@ -195,6 +195,10 @@ Result<void> VolumeService::dispatch(const meta::ControlRequest& request, Task& 
       return d_.owners.serve(request, task, reply);
     case Op::kRepairBlock:
       return d_.repairer.repair_block(request);
+    case Op::kReadUnverified: {
+      ETCFS_TRY(reply.data, d_.unverified.read(request.part.file, request.part.file_block));
+      return {};
+    }
     case Op::kKeepSnapshot:
       return d_.snapshots.keep(request.snapshot);
     case Op::kRemoveSnapshot:

@@ -5,6 +5,7 @@
 #include "fs/quota/quota_escrow.h"
 #include "fs/snapshots/snapshot_creator.h"
 #include "fs/snapshots/snapshot_repairer.h"
+#include "fs/snapshots/unverified_reader.h"
 #include "fs/volumes/hold_keeper.h"
 #include "fs/volumes/owner_limits.h"
 #include "fs/volumes/replica_service.h"
@@ -37,6 +38,7 @@ class VolumeService {
     const VolumeChanges& changes;
     const ReplicaService& replicas;
     SnapshotRepairer& repairer;
+    const UnverifiedReader& unverified;
     std::function<bool()> read_only;
   };
   explicit VolumeService(Deps deps) : d_(std::move(deps)) {}

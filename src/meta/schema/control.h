@@ -59,7 +59,9 @@ enum class ControlOperation : std::uint32_t {
   // snapshot: it leaves the state kSending. With `replica`, its `taken` advances to that one's.
   kEndSending = 32,
   // volume, role, name, replica, newest, data_file, changes_bytes; optional limits and snapshot
-  // (the base) -> the snapshot that results from the stream in data_file
+  // (the base) -> the snapshot that results from the stream in data_file. With `carried`, that is
+  // an
+  // ordinary snapshot, which the copy does not show.
   kReceiveSnapshot = 33,
   kPromoteCopy = 35,  // volume -> the volume, which is writable, and its origin
   // volume, role, replica (its link); name or discard -> the volume, which is a copy, and the
@@ -72,6 +74,9 @@ enum class ControlOperation : std::uint32_t {
   kSetCopy = 39,          // volume; optional keep, min_keep, max_blocks and applied -> the volume
   // snapshot, part. The last part overwrites the block, if the whole matches its checksum.
   kRepairBlock = 50,
+  // part (the kernel's inode number, and a block) -> data, from there up to 1 MiB of one extent. No
+  // checksum is verified, and nothing keeps the blocks from being reused meanwhile.
+  kReadUnverified = 51,
 };
 
 // Some bytes of a file's block, because a whole one does not fit into a request.
@@ -113,6 +118,7 @@ struct ControlRequest {
   std::optional<SettingHashes> applied;
   bool without_usage = false;  // kSetOwnerLimit need not count the files of a copy
   BlockPart part;
+  std::optional<CarriedSnapshot> carried;
 };
 inline constexpr std::uint64_t kAutomaticLimit = UINT64_MAX;
 inline constexpr std::size_t kMaxLabelBytes = 1024;
@@ -139,7 +145,8 @@ struct SnapshotInfo {
 
 struct OwnerInfo {
   Owner owner;
-  Amount usage, limit;  // without metadata
+  Amount usage, limit;                            // without metadata
+  std::int64_t metadata = 0, metadata_limit = 0;  // both are 0 unless the volume counts that
 };
 
 struct ControlReply {
@@ -148,6 +155,7 @@ struct ControlReply {
   std::vector<VolumeInfo> volumes;
   std::vector<SnapshotInfo> snapshots;
   std::vector<OwnerInfo> owners;
+  std::string data;
   std::string filesystem;  // its UUID
   // A daemon of release 0.3 sends neither of these.
   std::uint64_t features = 0;

@@ -27,16 +27,18 @@ inline constexpr std::uint64_t kFeatureMapRuns = 32768;
 inline constexpr std::uint64_t kFeatureAdoption = 65536;
 inline constexpr std::uint64_t kFeatureXxh3 = 131072;
 inline constexpr std::uint64_t kFeatureCopySettings = 262144;
+inline constexpr std::uint64_t kFeatureOwnerMetadata = 524288;
 inline constexpr std::uint64_t kKnownFeatures =
     kFeatureAcl | kFeatureInodeFlags | kFeatureStamps | kFeatureVolumes | kFeatureExtentRanges |
     kFeatureFullChunks | kFeatureMetadataQuota | kFeaturePeerChannel | kFeatureVolumeOverwrite |
     kFeatureReplication | kFeatureVolumeChanges | kFeatureRetention | kFeatureOwnerQuota |
     kFeatureChecksums | kFeatureClusters | kFeatureMapRuns | kFeatureAdoption | kFeatureXxh3 |
-    kFeatureCopySettings;
+    kFeatureCopySettings | kFeatureOwnerMetadata;
 
 // Any of these keeps nodes of release 0.3 out.
-inline constexpr std::uint64_t kFeaturesAfter03 =
-    kFeatureClusters | kFeatureMapRuns | kFeatureAdoption | kFeatureXxh3 | kFeatureCopySettings;
+inline constexpr std::uint64_t kFeaturesAfter03 = kFeatureClusters | kFeatureMapRuns |
+                                                  kFeatureAdoption | kFeatureXxh3 |
+                                                  kFeatureCopySettings | kFeatureOwnerMetadata;
 
 inline std::vector<std::string_view> feature_names(std::uint64_t bits) {
   std::vector<std::string_view> names;
@@ -59,6 +61,7 @@ inline std::vector<std::string_view> feature_names(std::uint64_t bits) {
   if (bits & kFeatureAdoption) names.emplace_back("adoption");
   if (bits & kFeatureXxh3) names.emplace_back("xxh3");
   if (bits & kFeatureCopySettings) names.emplace_back("copy-settings");
+  if (bits & kFeatureOwnerMetadata) names.emplace_back("owner-metadata");
   if (bits & ~kKnownFeatures) names.emplace_back("unknown");
   return names;
 }

@@ -102,12 +102,14 @@ std::optional<QuotaKey> QuotaKeys::parse(std::string_view key) const {
   return parsed;
 }
 
-std::string encode_owner_mark(bool counted) { return encode_number(counted ? 2 : 1); }
+std::string encode(OwnerMark mark) {
+  return encode_number((mark.counted ? 2 : 1) + (mark.metadata ? 2 : 0));
+}
 
-Result<bool> decode_owner_mark(std::string_view bytes) {
+Result<OwnerMark> decode_owner_mark(std::string_view bytes) {
   ETCFS_TRY(const std::uint64_t state, decode_number(bytes));
-  if (state != 1 && state != 2) return Reason::kCorrupt;
-  return state == 2;
+  if (state < 1 || state > 4) return Reason::kCorrupt;
+  return OwnerMark{.counted = state % 2 == 0, .metadata = state > 2};
 }
 
 Result<Amount> decode_owner_limit(std::string_view bytes) {

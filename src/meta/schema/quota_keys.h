@@ -8,6 +8,7 @@
 #include <string_view>
 
 #include "meta/schema/volume_keys.h"
+#include "meta/schema/volumes.h"
 
 namespace etcfs::meta {
 
@@ -59,9 +60,16 @@ class QuotaKeys {
   VolumeKeys volumes_;
 };
 
-// The value of a mark. `counted`: the keys also have the files that are older than the mark.
-std::string encode_owner_mark(bool counted);
-Result<bool> decode_owner_mark(std::string_view bytes);
+struct OwnerMark {
+  bool counted = false;   // the keys also have the files that are older than the mark
+  bool metadata = false;  // the owners' metadata is counted and limited too
+
+  OwnerCounting counting() const {
+    return metadata ? OwnerCounting::kStartWithMetadata : OwnerCounting::kStart;
+  }
+};
+std::string encode(OwnerMark mark);
+Result<OwnerMark> decode_owner_mark(std::string_view bytes);
 // It limits blocks, inodes or both, and nothing else.
 Result<Amount> decode_owner_limit(std::string_view bytes);
 

@@ -25,6 +25,7 @@ struct ReplicaMark {
   std::int64_t taken = 0;
   std::uint64_t generation = 0;  // of the source
   std::string peer;              // the other side, as "filesystem UUID:path"
+  std::string peer_name;         // its filesystem and host, for people; may be empty
   friend bool operator==(const ReplicaMark&, const ReplicaMark&) = default;
 };
 
@@ -35,6 +36,12 @@ struct ReplicaRole {
   // A promoted copy has its source's generation plus one.
   std::uint64_t generation = 0;
   friend bool operator==(const ReplicaRole&, const ReplicaRole&) = default;
+};
+
+// What a copy of one of the source's own snapshots keeps of its record.
+struct CarriedSnapshot {
+  std::int64_t created = 0;
+  std::uint64_t scheduled_hour = 0;
 };
 
 inline constexpr std::uint32_t kDefaultKeep = 2, kMaxKeep = 1000;

@@ -41,6 +41,7 @@ std::string encode(const Offer& offer) {
   pb::ReplicationOffer out;
   out.set_source(offer.source);
   out.set_generation(offer.generation);
+  out.set_name(offer.name);
   out.set_from_copy(offer.from_copy);
   for (const std::uint64_t id : offer.snapshots) out.add_snapshots(id);
   for (const std::uint64_t link : offer.links) out.add_links(link);
@@ -54,7 +55,8 @@ Result<Offer> decode_offer(std::string_view bytes) {
                in.generation(),
                in.from_copy(),
                {in.snapshots().begin(), in.snapshots().end()},
-               {in.links().begin(), in.links().end()}};
+               {in.links().begin(), in.links().end()},
+               in.name()};
 }
 
 std::string encode(const Ready& ready) {
@@ -65,6 +67,7 @@ std::string encode(const Ready& ready) {
   out.set_partial(ready.partial);
   out.set_offset(ready.offset);
   out.set_shown(ready.shown);
+  out.set_name(ready.name);
   out.set_version(ready.version);
   return out.SerializeAsString();
 }
@@ -72,10 +75,10 @@ std::string encode(const Ready& ready) {
 Result<Ready> decode_ready(std::string_view bytes) {
   pb::ReplicationReady in;
   if (!read_message(in, bytes) || in.link() == 0) return Reason::kCorrupt;
-  return Ready{in.link(),   {in.ended().begin(), in.ended().end()},
-               in.base(),   in.partial(),
-               in.offset(), in.shown(),
-               in.version()};
+  return Ready{in.link(),    {in.ended().begin(), in.ended().end()},
+               in.base(),    in.partial(),
+               in.offset(),  in.shown(),
+               in.version(), in.name()};
 }
 
 std::string encode(const Begin& begin) {
@@ -87,6 +90,9 @@ std::string encode(const Begin& begin) {
   out.set_max_blocks(begin.max_blocks);
   out.set_max_inodes(begin.max_inodes);
   out.set_offset(begin.offset);
+  out.set_carried(begin.carried);
+  out.set_chained(begin.chained);
+  out.set_scheduled_hour(begin.scheduled_hour);
   out.set_used_blocks(begin.used_blocks);
   return out.SerializeAsString();
 }
@@ -94,8 +100,9 @@ std::string encode(const Begin& begin) {
 Result<Begin> decode_begin(std::string_view bytes) {
   pb::ReplicationBegin in;
   if (!read_message(in, bytes) || in.id() == 0) return Reason::kCorrupt;
-  return Begin{in.id(),         in.name(),       in.taken(),  in.generation(),
-               in.max_blocks(), in.max_inodes(), in.offset(), in.used_blocks()};
+  return Begin{in.id(),         in.name(),       in.taken(),         in.generation(),
+               in.max_blocks(), in.max_inodes(), in.offset(),        in.used_blocks(),
+               in.carried(),    in.chained(),    in.scheduled_hour()};
 }
 
 std::string encode(const Commit& commit) {
@@ -164,6 +171,18 @@ Result<Finish> decode_finish(std::string_view bytes) {
   if (in.has_in_place())
     settings.overwrite = in.in_place() ? Overwrite::kInPlace : Overwrite::kRedirect;
   return Finish{in.unchanged_at(), std::move(settings)};
+}
+
+std::string encode(const Names& names) {
+  pb::ReplicationNames out;
+  for (const std::string& name : names.names) out.add_names(name);
+  return out.SerializeAsString();
+}
+
+Result<Names> decode_names(std::string_view bytes) {
+  pb::ReplicationNames in;
+  if (!read_message(in, bytes)) return Reason::kCorrupt;
+  return Names{{in.names().begin(), in.names().end()}};
 }
 
 std::string encode(const Fetch& fetch) {

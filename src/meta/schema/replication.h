@@ -34,10 +34,12 @@ struct Offer {
   bool from_copy = false;
   std::vector<std::uint64_t> snapshots;  // all that the source has
   std::vector<std::uint64_t> links;      // those whose copy was at that address
+  std::string name;                      // for ReplicaMark::peer_name
 };
 
 // What a receiver can do. 0: release 0.3. 1: it takes the frame kSize, and keeps what --full
-// replaces. 2: it takes the frame kFinish, for which its daemon must be newer than 0.3 too.
+// replaces. 2: it takes the frames kFinish and kNames, for which its daemon must be newer than 0.3
+// too.
 inline constexpr std::uint32_t kTakesSize = 1, kTakesFinish = 2;
 
 struct Ready {
@@ -47,6 +49,7 @@ struct Ready {
   std::uint64_t partial = 0, offset = 0;  // so many bytes of this snapshot's stream have arrived
   std::uint64_t shown = 0;                // by the copy, even if everything is sent
   std::uint32_t version = 0;
+  std::string name;  // for ReplicaMark::peer_name
 };
 
 // Each transfer has the next three. Its base is that of Ready, or the previous transfer's snapshot.
@@ -57,6 +60,10 @@ struct Begin {
   std::uint64_t generation = 0, max_blocks = 0, max_inodes = 0;
   std::uint64_t offset = 0;       // of the data that follows
   std::uint64_t used_blocks = 0;  // by the snapshot's files; release 0.3 sends 0
+  // One of the source's own snapshots, which was created at `taken`. Its base is the snapshot that
+  // the copy shows, or if it is `chained`, the one that this run has carried last.
+  bool carried = false, chained = false;
+  std::uint64_t scheduled_hour = 0;
 };
 
 struct Commit {
@@ -84,6 +91,11 @@ struct Finish {
   Settings settings;
 };
 
+// Of snapshots. They follow Finish if the source's own ones are carried.
+struct Names {
+  std::vector<std::string> names;
+};
+
 // `volume repair` asks for a block of a file in a snapshot that both sides have.
 struct Fetch {
   std::uint64_t id = 0;
@@ -98,6 +110,7 @@ std::string encode(const Begin& begin);
 std::string encode(const Commit& commit);
 std::string encode(const Done& done);
 std::string encode(const Finish& finish);
+std::string encode(const Names& names);
 std::string encode(const Fetch& fetch);
 
 // kCorrupt for bytes that are not such a message.
@@ -108,6 +121,7 @@ Result<Begin> decode_begin(std::string_view bytes);
 Result<Commit> decode_commit(std::string_view bytes);
 Result<Done> decode_done(std::string_view bytes);
 Result<Finish> decode_finish(std::string_view bytes);
+Result<Names> decode_names(std::string_view bytes);
 Result<Fetch> decode_fetch(std::string_view bytes);
 
 }  // namespace etcfs::meta::replication

@@ -44,4 +44,13 @@ std::int64_t automatic_metadata_limit(Amount limit, std::int64_t used, std::uint
   return std::max(std::min(files + extents, quota / 3), used + used / 4);
 }
 
+std::int64_t owner_metadata_limit(Amount limit) {
+  constexpr std::int64_t kBase = 256 * kKiB, kPerLimitedInode = 4 * kKiB, kPerBlock = 512;
+  if (limit.blocks == 0 && limit.inodes == 0) return 0;
+  const std::int64_t files = limit.inodes != 0
+                                 ? std::min(limit.inodes, kMaxLimit) * kPerLimitedInode
+                                 : std::min(limit.blocks, kMaxLimit) * kPerBlock;
+  return std::min(kBase + files, kMaxLimit);
+}
+
 }  // namespace etcfs::meta

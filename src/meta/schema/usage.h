@@ -3,6 +3,8 @@
 // encoding, so that a change of times or of the record layout leaves the usage as it is.
 #pragma once
 
+#include <sys/stat.h>
+
 #include <algorithm>
 #include <cstdint>
 #include <span>
@@ -27,6 +29,15 @@ inline std::int64_t inode_metadata(const Inode& inode) {
 }
 inline Amount inode_usage(const Inode& inode) {
   return {.inodes = 1, .metadata = inode_metadata(inode)};
+}
+// What an inode adds to the metadata of its user and its group. Its record does not have its names,
+// so each counts the same. The limit of the owner's blocks bounds the extents.
+inline constexpr std::int64_t kOwnedNameUsage = 128;
+inline std::int64_t owned_metadata(std::int64_t of_inode, std::uint32_t mode, std::uint32_t nlink) {
+  return of_inode + kOwnedNameUsage * (S_ISDIR(mode) ? 1 : std::max<std::int64_t>(nlink, 1));
+}
+inline std::int64_t owned_metadata(const Inode& inode) {
+  return owned_metadata(inode_metadata(inode), inode.mode, inode.nlink);
 }
 // The fixed part covers one sum, so that no block ever takes more than kExtentUsage.
 inline std::int64_t extent_metadata(const Extent& extent) {
@@ -53,5 +64,7 @@ void add_usage(Amount& sum, Amount more);
 
 // The metadata limit that goes with the other two limits, and leaves room beyond `used` bytes.
 std::int64_t automatic_metadata_limit(Amount limit, std::int64_t used, std::uint64_t etcd_quota);
+// The same for a user or a group.
+std::int64_t owner_metadata_limit(Amount limit);
 
 }  // namespace etcfs::meta

@@ -142,6 +142,8 @@ struct Snapshot {
   // How many family numbers it takes. A received snapshot also appears in its copy's root, under a
   // second set of numbers.
   std::uint64_t numbers() const { return is_received() ? 2 * families : families; }
+  // Whether a transfer has brought it from the schedule of a copy's source.
+  bool is_carried_from_schedule() const { return scheduled_hour != 0 && numbering != 0; }
   bool is_received() const { return replica && replica->state == ReplicaState::kReceived; }
 };
 
@@ -162,7 +164,8 @@ enum class JobKind {
   kSchedule,   // a round of the volumes' schedules; the key's number is 0
 };
 
-enum class OwnerCounting { kUnchanged, kStart, kStop };
+// kStartWithMetadata needs the feature `owner-metadata`.
+enum class OwnerCounting { kUnchanged, kStart, kStop, kStartWithMetadata };
 
 struct Job {
   NodeName owner;

@@ -40,7 +40,12 @@ spec:
                 - etcfsctl
                 - volume
                 - replicate
-                - --keep={{ $settings.keep }}
+                {{- with $settings.keep }}
+                - --keep={{ . }}
+                {{- end }}
+                {{- if $settings.snapshots }}
+                - --snapshots
+                {{- end }}
                 - >-
                   --via=ssh -i /ssh/ssh-privatekey -o UserKnownHostsFile=/ssh/known_hosts -o StrictHostKeyChecking=yes
                   -o BatchMode=yes -o ServerAliveInterval=15 -p {{ $settings.ssh.port }} {{ squote $settings.ssh.host }}

@@ -2,12 +2,11 @@
 #pragma once
 
 #include "block/device.h"
-#include "ctl/replication/channel.h"
-#include "ctl/volumes/common.h"
 #include "meta/schema/replication.h"
+#include "replica/channel.h"
 #include "volume/manifest.h"
 
-namespace etcfs::ctl::replication {
+namespace etcfs::replica {
 
 struct StreamSource {
   block::Device& device;
@@ -25,6 +24,7 @@ struct SentStream {
 
 // The caller must check that the snapshots still exist before it sends the commit. kIo and
 // kCorrupt mean that one of them cannot be read. Blocks.
-Result<SentStream> send_stream(const StreamSource& source, Channel& channel, Progress& progress);
+Result<SentStream> send_stream(const StreamSource& source, Channel& channel,
+                               const OnProgress& progress);
 
-}  // namespace etcfs::ctl::replication
+}  // namespace etcfs::replica

@@ -1,15 +1,13 @@
-#include "ctl/replication/site.h"
+#include "replica/site.h"
 
 #include <fmt/format.h>
 
 #include <algorithm>
-#include <filesystem>
 
-#include "base/text.h"
-#include "ctl/volumes/inventory.h"
+#include "base/figures.h"
 #include "volume/replicas.h"
 
-namespace etcfs::ctl::replication {
+namespace etcfs::replica {
 namespace {
 
 const meta::SnapshotInfo* first_with(const Snapshots& snapshots,
@@ -43,19 +41,6 @@ std::size_t history_length(const Snapshots& snapshots, std::uint64_t link) {
   }));
 }
 
-Result<std::pair<MountedDirectory, std::string>> confined_place(const std::string& directory,
-                                                                const std::string& path) {
-  if (path.empty() || path.find('\0') != path.npos) return invalid("the path is not valid");
-  const auto [above, name] = split_name(std::filesystem::path(directory) / path);
-  ETCFS_TRY(const MountedDirectory parent, resolve_directory(above));
-  if (!directory.empty()) {
-    ETCFS_TRY(const MountedDirectory allowed, resolve_directory(directory));
-    if (allowed.ino != parent.ino || allowed.mountpoint != parent.mountpoint)
-      return invalid("it accepts only volumes in " + directory);
-  }
-  return std::pair(parent, name);
-}
-
 std::string timed_name(std::string_view prefix, std::int64_t seconds) {
   std::string time = utc({.sec = seconds});
   std::erase_if(time, [](char c) { return c == '-' || c == ':'; });
@@ -63,11 +48,11 @@ std::string timed_name(std::string_view prefix, std::int64_t seconds) {
 }
 
 Result<meta::ControlReply> Site::call(const meta::ControlRequest& request) {
-  meta::ControlReply reply = call_with_progress(client_, request, progress_);
+  meta::ControlReply reply = mount_->call(request);
   if (reply.error == 0) return reply;
   if (reply.error == ECONNRESET)
     return Err(Reason::kBusy, reply.message + "; run the command again");
-  if (is_device_full(reply))
+  if (reply.message == reason_text(Reason::kNoSpace))
     return Err(Reason::kNoSpace,
                "the shared device has no room for a snapshot; older snapshots and backups may hold "
                "space (see etcfsctl snapshot list)");
@@ -89,12 +74,13 @@ Result<void> Site::select(meta::VolumeInfo volume) {
 }
 
 std::string Site::address() const {
-  const std::string path = path_of("/", volume_);
+  const std::string path = mount_->path_in_filesystem(volume_);
   return filesystem_ + ':' + (path.empty() ? volume_.record.name : path);
 }
 
 Result<meta::SnapshotInfo> Site::add(const meta::ControlRequest& request) {
   ETCFS_TRY(const meta::ControlReply reply, call(request));
+  if (request.carried) return reply.snapshots.at(0);
   return *snapshots_.insert(snapshots_.begin(), reply.snapshots.at(0));
 }
 
@@ -147,4 +133,4 @@ Result<void> Site::drop(const Unwanted& unwanted, Dropped& dropped) {
   return {};
 }
 
-}  // namespace etcfs::ctl::replication
+}  // namespace etcfs::replica

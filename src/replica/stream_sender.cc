@@ -1,4 +1,4 @@
-#include "ctl/replication/stream_sender.h"
+#include "replica/stream_sender.h"
 
 #include <fmt/format.h>
 
@@ -6,17 +6,17 @@
 #include "block/extent_reader.h"
 #include "volume/changes/writer.h"
 
-namespace etcfs::ctl::replication {
+namespace etcfs::replica {
 namespace {
 
 class StreamSender {
  public:
-  StreamSender(const StreamSource& source, Channel& channel, Progress& progress)
+  StreamSender(const StreamSource& source, Channel& channel, const OnProgress& progress)
       : source_(source), reader_(source.device), channel_(channel), progress_(progress) {}
 
   Result<SentStream> run() {
     const auto sink = [this](std::string_view bytes) {
-      progress_.show("comparing snapshots", 0, 0);
+      progress_("comparing snapshots", 0, 0);
       return send(bytes);
     };
     ETCFS_TRY(const volume::WrittenChanges changes,
@@ -105,7 +105,7 @@ class StreamSender {
     readers.wait();
     for (const Request* request : failed) ETCFS_CHECK(read_singly(*request));
     batch_.clear();
-    progress_.show("sending (MiB)", position_ / kMiB, total_ / kMiB);
+    progress_("sending (MiB)", position_ / kMiB, total_ / kMiB);
     return send({reinterpret_cast<const char*>(buffer_.data()),
                  std::exchange(batch_blocks_, 0) * kBlockBytes});
   }
@@ -113,7 +113,7 @@ class StreamSender {
   const StreamSource& source_;
   const block::ExtentReader reader_;
   Channel& channel_;
-  Progress& progress_;
+  const OnProgress& progress_;
   std::uint64_t position_ = 0, total_ = 0;  // in the stream
   block::Buffer buffer_ = block::Buffer::scratch(kBatchBlocks * kBlockBytes);
   std::vector<Request> batch_;
@@ -122,8 +122,9 @@ class StreamSender {
 
 }  // namespace
 
-Result<SentStream> send_stream(const StreamSource& source, Channel& channel, Progress& progress) {
+Result<SentStream> send_stream(const StreamSource& source, Channel& channel,
+                               const OnProgress& progress) {
   return StreamSender(source, channel, progress).run();
 }
 
-}  // namespace etcfs::ctl::replication
+}  // namespace etcfs::replica

@@ -1,12 +1,13 @@
-#include "ctl/replication/admission.h"
+#include "replica/admission.h"
 
 #include <fmt/format.h>
 
 #include <algorithm>
 
+#include "base/figures.h"
 #include "base/text.h"
 
-namespace etcfs::ctl::replication {
+namespace etcfs::replica {
 namespace {
 
 using meta::replication::Offer;
@@ -66,4 +67,4 @@ Result<Admission> admit(const Open& options, const Offer& source, const meta::Vo
                                           : admit_reversal(options, source, destination, snapshots);
 }
 
-}  // namespace etcfs::ctl::replication
+}  // namespace etcfs::replica

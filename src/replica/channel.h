@@ -1,5 +1,5 @@
 // Channel: checksummed frames between the two sides of a replication (docs/format/replication.md).
-// Its functions block the thread, and each error has a message.
+// Its functions block, and each error has a message.
 #pragma once
 
 #include <string>
@@ -7,8 +7,9 @@
 
 #include "base/result.h"
 #include "base/units.h"
+#include "replica/mount.h"
 
-namespace etcfs::ctl::replication {
+namespace etcfs::replica {
 
 enum class FrameKind : std::uint8_t {
   kEnd,  // the other side has closed the channel between two frames; never sent
@@ -26,6 +27,9 @@ enum class FrameKind : std::uint8_t {
   kOpenForRepair,  // the path of a volume; the reply is kLocked, although nothing is locked
   kFetch,          // the reply is kData or kUnreadable
   kUnreadable,     // the cause
+  kOpenDryRun,     // as kOpen; the receiver changes nothing, and sends kDone after kReady
+  kNames,  // of the source's own snapshots; the replies are kNames (the missing ones) and kDone
+  kSkip,   // instead of kCommit: this carried snapshot cannot be read. The reply is kDone
 };
 inline constexpr std::size_t kMaxFrameBytes = kMiB;
 
@@ -36,9 +40,8 @@ struct Frame {
 
 class Channel {
  public:
-  // `peer` names the other side in messages. The caller owns the descriptors.
-  Channel(int input, int output, std::string peer, Nanos idle_timeout)
-      : input_(input), output_(output), peer_(std::move(peer)), idle_timeout_(idle_timeout) {}
+  // `peer` names the other side in messages.
+  Channel(Pipe& pipe, std::string peer) : pipe_(pipe), peer_(std::move(peer)) {}
 
   // Fails with the other side's error if that arrives while the output is blocked or closed.
   Result<void> write(FrameKind kind, std::string_view payload);
@@ -61,14 +64,12 @@ class Channel {
   // Reads into buffer_, which is shorter only at the end of the input.
   Result<void> fill(std::size_t bytes);
   Result<void> read_greeting();
-  Err silence() const;
 
-  const int input_, output_;
+  Pipe& pipe_;
   const std::string peer_;
-  const Nanos idle_timeout_;
   std::string buffer_;
   std::uint64_t written_ = 0;
   bool greeted_ = false;
 };
 
-}  // namespace etcfs::ctl::replication
+}  // namespace etcfs::replica

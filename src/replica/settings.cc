@@ -1,4 +1,4 @@
-#include "ctl/replication/settings.h"
+#include "replica/settings.h"
 
 #include <fmt/format.h>
 #include <xxhash.h>
@@ -6,7 +6,7 @@
 #include "meta/schema/features.h"
 #include "volume/owner_usage.h"
 
-namespace etcfs::ctl::replication {
+namespace etcfs::replica {
 namespace {
 
 using meta::replication::Settings;
@@ -127,4 +127,4 @@ std::vector<std::string> apply_settings(Site& copy, const Settings& settings) {
   return warnings;
 }
 
-}  // namespace etcfs::ctl::replication
+}  // namespace etcfs::replica

@@ -1,25 +1,20 @@
-// Site: one side of a replication, which is a volume on a local mount. Its functions block, and
+// Site: one side of a replication, which is a volume on a mount. Its functions block, and
 // each error has a message.
 #pragma once
 
-#include "ctl/volumes/common.h"
+#include "replica/mount.h"
 
-namespace etcfs::ctl::replication {
+namespace etcfs::replica {
 
-using Snapshots = std::vector<meta::SnapshotInfo>;  // each has a ReplicaMark; the newest is first
+using Snapshots = std::vector<meta::SnapshotInfo>;  // the newest is first
 
-// Null if there is none.
+// These three take snapshots that have a ReplicaMark, and return null if there is none.
 const meta::SnapshotInfo* find_snapshot(const Snapshots& snapshots, std::uint64_t id);
 const meta::SnapshotInfo* newest_snapshot(const Snapshots& snapshots, std::uint64_t link);
 const meta::SnapshotInfo* shown_snapshot(const Snapshots& snapshots, const meta::Volume& copy);
 
 // The received snapshots of a link, without those that stay only because somebody else holds them.
 std::size_t history_length(const Snapshots& snapshots, std::uint64_t link);
-
-// The parent directory and the name of the volume that the other side has asked for. Unless
-// `directory` is empty, the volume must be directly in it.
-Result<std::pair<MountedDirectory, std::string>> confined_place(const std::string& directory,
-                                                                const std::string& path);
 
 // A name with the time, such as "replica-20261130T204716Z".
 std::string timed_name(std::string_view prefix, std::int64_t seconds);
@@ -31,8 +26,7 @@ struct Dropped {
 
 class Site {
  public:
-  Site(const std::string& mountpoint, Progress& progress)
-      : client_(mountpoint), progress_(progress) {}
+  explicit Site(std::shared_ptr<Mount> mount) : mount_(std::move(mount)) {}
 
   // The reasons kNoSpace (of the device), kInvalid, kNotFound, kExists and kHeld are kept. Any
   // other is kBusy.
@@ -47,9 +41,10 @@ class Site {
   std::string address() const;                          // for ReplicaMark::peer
   std::uint64_t features() const { return features_; }  // 0: the daemon is of release 0.3
   std::optional<std::uint64_t> etcd_room() const { return etcd_room_; }
-  const std::string& mountpoint() const { return client_.mountpoint(); }
+  Mount& mount() const { return *mount_; }
+  const std::string& mountpoint() const { return mount_->mountpoint(); }
 
-  // Sends a request that creates a snapshot, and adds that to snapshots().
+  // Sends a request that creates a snapshot, and adds that to snapshots() if it has a mark.
   Result<meta::SnapshotInfo> add(const meta::ControlRequest& request);
   // Records that the source still had the snapshot's files at this time.
   Result<void> renew(const meta::SnapshotInfo& snapshot, std::int64_t taken);
@@ -60,8 +55,7 @@ class Site {
   Dropped preview_drop(const Unwanted& unwanted) const;
 
  private:
-  volume::Client client_;
-  Progress& progress_;
+  const std::shared_ptr<Mount> mount_;
   meta::VolumeInfo volume_;
   Snapshots snapshots_;
   std::string filesystem_;
@@ -69,4 +63,4 @@ class Site {
   std::optional<std::uint64_t> etcd_room_;
 };
 
-}  // namespace etcfs::ctl::replication
+}  // namespace etcfs::replica

@@ -3,12 +3,9 @@
 #pragma once
 
 #include "block/device.h"
-#include "block/uring_files.h"
+#include "replica/mount.h"
 
-namespace etcfs::ctl::replication {
-
-// In the root of the filesystem. It exists only while it has a file.
-inline constexpr std::string_view kStagingDirectory = ".etcfs-replication";
+namespace etcfs::replica {
 
 class StagingFile {
  public:
@@ -17,8 +14,7 @@ class StagingFile {
     std::uint64_t snapshot = 0, base = 0, offset = 0;
   };
 
-  StagingFile(std::string mountpoint, VolumeId lineage)
-      : mountpoint_(std::move(mountpoint)), lineage_(lineage) {}
+  StagingFile(Mount& mount, VolumeId lineage) : mount_(mount), lineage_(lineage) {}
   StagingFile(const StagingFile&) = delete;
   ~StagingFile();
 
@@ -33,29 +29,18 @@ class StagingFile {
   Result<void> save();  // all whole blocks
   Result<void> clear();
 
-  Ino ino() const { return ino_; }
+  Ino ino() const { return file_->ino(); }
 
  private:
-  Result<bool> try_lock();
   Result<void> flush();
-  Err failure() const;
 
-  const std::string mountpoint_;
+  Mount& mount_;
   const VolumeId lineage_;
-  block::Fd file_;
-  Ino ino_;
+  std::unique_ptr<LockedFile> file_;
   Checkpoint saved_, written_;
   Time saved_at_{};
   block::Buffer buffer_;
   std::size_t buffered_ = 0;
 };
 
-// Whether a transfer to this volume is running, or has left a part of its stream.
-bool has_staged(const std::string& mountpoint, VolumeId lineage);
-
-// Deletes what an interrupted transfer has left for each volume that `unwanted` accepts. A failure
-// is ignored, because the next transfer tries again.
-void discard_staged(const std::string& mountpoint, const std::function<bool(VolumeId)>& unwanted);
-void discard_staged(const std::string& mountpoint, VolumeId lineage);
-
-}  // namespace etcfs::ctl::replication
+}  // namespace etcfs::replica

@@ -1,36 +1,29 @@
-#include "ctl/replication/receiver.h"
+#include "replica/receiver.h"
+
+#include <fmt/format.h>
 
 #include <algorithm>
-#include <filesystem>
 #include <utility>
 
+#include "base/figures.h"
 #include "base/text.h"
-#include "ctl/replication/settings.h"
-#include "input/mounts.h"
 #include "meta/schema/features.h"
 #include "meta/schema/usage.h"
+#include "replica/history.h"
+#include "replica/settings.h"
+#include "rt/rt.h"
 #include "volume/replicas.h"
 
-namespace etcfs::ctl::replication {
+namespace etcfs::replica {
 
 namespace wire = meta::replication;
 using meta::ControlOperation;
 
-namespace {
-
-// Only the staging file's lock keeps two receivers from mixing their streams.
-Result<void> check_shared_locks(const std::string& mountpoint) {
-  ETCFS_TRY(input::MountSettings settings, input::read_mount_settings(mountpoint));
-  if (settings["localflocks"] != "true") return {};
-  return invalid(mountpoint +
-                 " is mounted with localflocks, so two transfers could mix; use another mount");
-}
-
-}  // namespace
-
 Result<void> Receiver::run(const Frame& first) {
-  if (first.kind != FrameKind::kOpen) return channel_.unexpected(first.kind);
+  if (first.kind != FrameKind::kOpen && first.kind != FrameKind::kOpenDryRun)
+    return channel_.unexpected(first.kind);
   ETCFS_TRY(options_, wire::decode_open(first.payload).context("a message"));
+  if (first.kind == FrameKind::kOpenDryRun) return preview();
   ETCFS_CHECK(lock_destination());
   ETCFS_CHECK(channel_.write(FrameKind::kLocked, site_->address()));
   ETCFS_TRY(source_, channel_.expect(FrameKind::kOffer, wire::decode_offer));
@@ -38,30 +31,56 @@ Result<void> Receiver::run(const Frame& first) {
   for (;;) {
     ETCFS_TRY(const Frame frame, channel_.read());
     if (frame.kind == FrameKind::kEnd) return {};
-    if (frame.kind == FrameKind::kFinish) {
-      ETCFS_CHECK(finish(frame.payload));
+    if (frame.kind == FrameKind::kFinish || frame.kind == FrameKind::kNames) {
+      ETCFS_CHECK(frame.kind == FrameKind::kFinish ? finish(frame.payload)
+                                                   : compare_names(frame.payload));
       continue;
     }
     if (frame.kind != FrameKind::kBegin) return channel_.unexpected(frame.kind);
     ETCFS_TRY(const wire::Begin begin, wire::decode_begin(frame.payload).context("a message"));
-    Result<void> done = transfer(begin);
+    Result<void> done = begin.carried ? carry(begin) : transfer(begin);
     if (done) continue;
     // A stream that does not fit would keep the device full, and a damaged one would fail again.
-    if (done.error() == Reason::kNoSpace || done.error() == Reason::kCorrupt)
+    // That of a carried snapshot is never continued.
+    if (begin.carried || done.error() == Reason::kNoSpace || done.error() == Reason::kCorrupt)
       (void)staging_->clear();
     return done;
   }
 }
 
+// Describes a run that has changes to send.
+Result<void> Receiver::preview() {
+  const std::string& path = options_.destination;
+  ETCFS_TRY(const Place place, locate_(path));
+  ETCFS_CHECK(place.mount->check_shared_locks());
+  site_.emplace(place.mount);
+  ETCFS_TRY(const auto found, find(place).context(path));
+  if (found) ETCFS_CHECK(site_->select(*found));
+  ETCFS_CHECK(channel_.write(FrameKind::kLocked, found ? site_->address() : ""));
+  ETCFS_TRY(source_, channel_.expect(FrameKind::kOffer, wire::decode_offer));
+  wire::Done done;
+  admitted_.link = 1;  // of a new copy
+  if (found) {
+    if (site_->address() == source_.source) return invalid(path + " is the volume itself");
+    ETCFS_TRY(admitted_, admit(options_, source_, found->record, site_->snapshots()).context(path));
+    choose_keep();
+    dropped_ = site_->preview_drop(beyond(kept_count() - 1, {}));
+    if (!options_.discard && found->record.replica.copy_of == 0) done.kept = "before-reversal-…";
+    if (!options_.discard && admitted_.replaces) done.kept = replaced_name();
+  }
+  const wire::Ready ready{.link = admitted_.link, .base = admitted_.base};
+  ETCFS_CHECK(channel_.write(FrameKind::kReady, wire::encode(ready)));
+  return report(std::move(done));
+}
+
 Result<void> Receiver::lock_destination() {
   const std::string& path = options_.destination;
-  ETCFS_TRY(const auto place, confined_place(directory_, path));
-  const auto& [parent, name] = place;
-  ETCFS_CHECK(check_shared_locks(parent.mountpoint));
-  site_.emplace(parent.mountpoint, progress_);
-  ETCFS_TRY(meta::VolumeInfo volume, find_or_create(parent.ino, name).context(path));
+  ETCFS_TRY(const Place place, locate_(path));
+  ETCFS_CHECK(place.mount->check_shared_locks());
+  site_.emplace(place.mount);
+  ETCFS_TRY(meta::VolumeInfo volume, find_or_create(place).context(path));
   discard_abandoned();
-  staging_.emplace(parent.mountpoint, volume.record.lineage_of(volume.id));
+  staging_.emplace(*place.mount, volume.record.lineage_of(volume.id));
   ETCFS_CHECK(staging_->lock().context(path));
 
   // The previous holder of the lock may have changed it.
@@ -70,6 +89,20 @@ Result<void> Receiver::lock_destination() {
                          .volume = volume.record.lineage_of(volume.id)}));
   if (now.volumes.empty() || now.volumes[0].removing) return invalid(path + " has been removed");
   return site_->select(now.volumes[0]);
+}
+
+Result<meta::VolumeInfo> Receiver::current_volume() {
+  ETCFS_TRY(const meta::ControlReply now,
+            site_->call({.operation = ControlOperation::kListVolumes, .volume = site_->lineage()}));
+  if (now.volumes.empty() || now.volumes[0].record.replica != site_->volume().record.replica)
+    return invalid("the copy was promoted or removed during the run");
+  return now.volumes[0];
+}
+
+void Receiver::choose_keep() {
+  const auto asked =
+      options_.keep_given ? std::optional(static_cast<std::uint32_t>(options_.keep)) : std::nullopt;
+  keep_ = volume::sender_keep(site_->volume().record.copy, asked, received_count());
 }
 
 Result<void> Receiver::admit_source() {
@@ -84,15 +117,14 @@ Result<void> Receiver::admit_source() {
     (void)staging_->clear();
   if (!admitted) return admitted.failure().context(path);
   admitted_ = *admitted;
-  const auto asked =
-      options_.keep_given ? std::optional(static_cast<std::uint32_t>(options_.keep)) : std::nullopt;
-  keep_ = volume::sender_keep(volume.copy, asked, received_count());
+  choose_keep();
   ETCFS_CHECK(store_keep());
   // An interrupted run or a higher --keep may have left snapshots whose space this run needs.
   ETCFS_CHECK(prune(source_.snapshots));
   wire::Ready ready{.link = admitted_.link,
                     .base = admitted_.base,
-                    .version = site_->features() == 0 ? wire::kTakesSize : wire::kTakesFinish};
+                    .version = site_->features() == 0 ? wire::kTakesSize : wire::kTakesFinish,
+                    .name = site_->mount().description()};
   if (const auto* shown = shown_snapshot(site_->snapshots(), volume))
     ready.shown = shown->record.replica->id;
   ETCFS_TRY(ready.ended, ended_links());
@@ -126,22 +158,31 @@ Result<std::vector<std::uint64_t>> Receiver::ended_links() {
   return links;
 }
 
-Result<meta::VolumeInfo> Receiver::find_or_create(Ino parent, const std::string& name) {
-  meta::ControlRequest request{
-      .operation = ControlOperation::kListVolumes, .parent = parent, .name = name};
-  if (name.empty()) return invalid("that is not a valid name for a volume");
-  ETCFS_TRY(meta::ControlReply reply, site_->call(request));
+Result<std::optional<meta::VolumeInfo>> Receiver::find(const Place& place) {
+  if (place.name.empty()) return invalid("that is not a valid name for a volume");
+  ETCFS_TRY(const meta::ControlReply reply,
+            site_->call({.operation = ControlOperation::kListVolumes,
+                         .parent = place.parent,
+                         .name = place.name}));
   for (const meta::VolumeInfo& found : reply.volumes)
-    if (found.record.parent == parent && found.record.name == name && !found.removing) return found;
+    if (found.record.parent == place.parent && found.record.name == place.name && !found.removing)
+      return std::optional(found);
   if (options_.reverse) return invalid("there is no such volume to reverse");
-  request.operation = ControlOperation::kCreateCopy;
+  return std::optional<meta::VolumeInfo>();
+}
+
+Result<meta::VolumeInfo> Receiver::find_or_create(const Place& place) {
+  ETCFS_TRY(const auto found, find(place));
+  if (found) return *found;
+  meta::ControlRequest request{
+      .operation = ControlOperation::kCreateCopy, .parent = place.parent, .name = place.name};
   request.replica = {.link = rt::Runtime::current().random() | 1};
-  ETCFS_TRY(reply, site_->call(request));
+  ETCFS_TRY(const meta::ControlReply reply, site_->call(request));
   return reply.volumes.at(0);
 }
 
 void Receiver::discard_abandoned() {
-  discard_staged(site_->mountpoint(), [this](VolumeId lineage) {
+  site_->mount().discard_staged([this](VolumeId lineage) {
     const auto reply =
         site_->call({.operation = ControlOperation::kListVolumes, .volume = lineage});
     return reply && reply->volumes.empty();
@@ -149,16 +190,13 @@ void Receiver::discard_abandoned() {
 }
 
 Result<void> Receiver::transfer(const wire::Begin& begin) {
-  if (const meta::Volume& volume = site_->volume().record; volume.replica.copy_of != 0)
-    if (const auto fits = volume::check_receive_limit(volume.copy, begin.used_blocks); !fits)
-      return Err(Reason::kNoSpace, fits.message());
-  ETCFS_CHECK(staging_->begin({begin.id, admitted_.base, begin.offset}));
-  ETCFS_TRY(const wire::Commit commit, store_stream());
+  ETCFS_TRY(const auto commit, store_stream(begin));
+  if (!commit) return channel_.unexpected(FrameKind::kSkip);
   wire::Done done;
   if (std::exchange(admitted_.replaces, false) && !options_.discard) {
     ETCFS_TRY(done.kept, keep_replaced());
   }
-  ETCFS_CHECK(apply(begin, commit.changes_bytes));
+  ETCFS_CHECK(apply(begin, commit->changes_bytes));
   admitted_.base = begin.id;
   ETCFS_CHECK(staging_->clear());
   if (site_->volume().record.replica.copy_of == 0) {
@@ -169,17 +207,46 @@ Result<void> Receiver::transfer(const wire::Begin& begin) {
   return report(std::move(done));
 }
 
+Result<void> Receiver::carry(const wire::Begin& begin) {
+  if (site_->volume().record.replica.copy_of == 0 || site_->features() == 0 || begin.offset != 0)
+    return channel_.unexpected(FrameKind::kBegin);
+  ETCFS_TRY(const auto commit, store_stream(begin));
+  if (commit) ETCFS_CHECK(apply(begin, commit->changes_bytes));
+  ETCFS_CHECK(staging_->clear());
+  return report({});
+}
+
+Result<void> Receiver::compare_names(std::string_view frame) {
+  ETCFS_TRY(wire::Names names, wire::decode_names(frame).context("a message"));
+  if ((site_->features() & meta::kFeatureCopySettings) == 0)
+    return invalid(
+        "the copy is current, but --snapshots needs the feature 'copy-settings'; run etcfsctl "
+        "upgrade there");
+  ETCFS_TRY(const meta::VolumeInfo copy, current_volume());
+  ETCFS_TRY(const Snapshots own, own_snapshots(*site_));
+  for (const meta::SnapshotInfo& expired : expired_carried(own, names, copy.record.schedule)) {
+    const auto removed =
+        site_->call({.operation = ControlOperation::kRemoveSnapshot, .snapshot = expired.id});
+    removed ? dropped_.names.push_back(expired.record.name)
+            : dropped_.warnings.push_back(removed.message());
+  }
+  std::set<std::string_view> present;
+  for (const Snapshots* list : {&own, &site_->snapshots()})
+    for (const meta::SnapshotInfo& snapshot : *list) present.insert(snapshot.record.name);
+  std::erase_if(names.names,
+                [&present](const std::string& name) { return present.contains(name); });
+  ETCFS_CHECK(channel_.write(FrameKind::kNames, wire::encode(names)));
+  return report({});
+}
+
 Result<void> Receiver::finish(std::string_view frame) {
   ETCFS_TRY(const wire::Finish finish, wire::decode_finish(frame).context("a message"));
   const meta::Volume& volume = site_->volume().record;
   const meta::SnapshotInfo* shown = shown_snapshot(site_->snapshots(), volume);
   if (!shown || shown->record.replica->id != admitted_.base)
     return channel_.unexpected(FrameKind::kFinish);
-  // A transfer would have noticed this.
-  ETCFS_TRY(const meta::ControlReply now,
-            site_->call({.operation = ControlOperation::kListVolumes, .volume = site_->lineage()}));
-  if (now.volumes.empty() || now.volumes[0].record.replica != volume.replica)
-    return invalid("the copy was promoted or removed during the run");
+  ETCFS_CHECK(current_volume());  // a transfer would have noticed a promotion
+  if (staging_->checkpoint().offset != 0) ETCFS_CHECK(staging_->clear());
   if (finish.unchanged_at != 0) ETCFS_CHECK(site_->renew(*shown, finish.unchanged_at));
   wire::Done done{.warnings = apply_settings(*site_, finish.settings)};
   if (options_.keep_given && options_.keep < volume.copy.min_keep)
@@ -201,35 +268,40 @@ Result<void> Receiver::report(wire::Done done) {
   return channel_.write(FrameKind::kDone, wire::encode(done));
 }
 
-Result<wire::Commit> Receiver::store_stream() {
+Result<std::optional<wire::Commit>> Receiver::store_stream(const wire::Begin& begin) {
+  if (const meta::Volume& volume = site_->volume().record; volume.replica.copy_of != 0)
+    if (const auto fits = volume::check_receive_limit(volume.copy, begin.used_blocks); !fits)
+      return Err(Reason::kNoSpace, fits.message());
+  ETCFS_CHECK(staging_->begin({begin.id, admitted_.base, begin.offset}));
   Result<Frame> frame = channel_.read();
   for (; frame; frame = channel_.read())
     if (frame->kind == FrameKind::kData)
       ETCFS_CHECK(staging_->append(frame->payload));
     else if (frame->kind == FrameKind::kSize)
-      ETCFS_CHECK(check_room(frame->payload));
+      ETCFS_CHECK(check_room(frame->payload, begin.carried));
     else
       break;
   ETCFS_CHECK(staging_->save());
   if (!frame) return frame.failure();
+  if (frame->kind == FrameKind::kSkip) return std::optional<wire::Commit>();
   if (frame->kind != FrameKind::kCommit) return channel_.unexpected(frame->kind);
   Result<wire::Commit> commit = wire::decode_commit(frame->payload);
-  if (commit && commit->stream_bytes == staging_->checkpoint().offset) return commit;
+  if (commit && commit->stream_bytes == staging_->checkpoint().offset)
+    return std::optional(*commit);
   return Err(Reason::kCorrupt, "a part of the changes has not arrived");
 }
 
 // The space of the snapshots that this run has removed returns in the background.
-Result<void> Receiver::check_room(std::string_view size_frame) const {
+Result<void> Receiver::check_room(std::string_view size_frame, bool carried) const {
   ETCFS_TRY(const wire::Commit size, wire::decode_commit(size_frame).context("a message"));
   const meta::SnapshotInfo* base = find_snapshot(site_->snapshots(), admitted_.base);
   const std::uint64_t manifest = size.changes_bytes + (base ? base->record.manifest_bytes : 0);
   const std::uint64_t needed = size.stream_bytes -
                                std::min(size.stream_bytes, staging_->stored_bytes()) +
-                               (replaces_a_snapshot() ? 0 : manifest);
+                               (replaces_a_snapshot() && !carried ? 0 : manifest);
   for (const Time limit = rt::now() + (dropped_.names.empty() ? 1s : 30s);; rt::sleep_for(100ms)) {
-    std::error_code error;
-    const std::uint64_t available = std::filesystem::space(site_->mountpoint(), error).available;
-    if (error || needed <= available) return {};
+    const std::uint64_t available = site_->mount().available_bytes().value_or(needed);
+    if (needed <= available) return {};
     if (rt::now() >= limit)
       return Err(Reason::kNoSpace,
                  fmt::format("No space left on device: the transfer needs {}, and {} has {}",
@@ -237,12 +309,16 @@ Result<void> Receiver::check_room(std::string_view size_frame) const {
   }
 }
 
-// No retention removes an ordinary snapshot. Its name lets a repeated run find it.
-Result<std::string> Receiver::keep_replaced() {
+// The name lets a repeated run find the snapshot.
+std::string Receiver::replaced_name() const {
   const meta::ReplicaMark& shown =
       *shown_snapshot(site_->snapshots(), site_->volume().record)->record.replica;
-  const std::string name =
-      fmt::format("{}-{:08x}", timed_name("before-full", shown.taken), shown.id >> 32);
+  return fmt::format("{}-{:08x}", timed_name("before-full", shown.taken), shown.id >> 32);
+}
+
+// No retention removes an ordinary snapshot.
+Result<std::string> Receiver::keep_replaced() {
+  const std::string name = replaced_name();
   const auto created = site_->call(
       {.operation = ControlOperation::kCreateSnapshot, .name = name, .volume = site_->volume().id});
   if (created || created.error() == Reason::kExists) return name;
@@ -257,15 +333,19 @@ Result<void> Receiver::apply(const wire::Begin& begin, std::uint64_t changes_byt
                                .max_inodes = begin.max_inodes,
                                .data_file = staging_->ino()};
   request.replica = {admitted_.link, begin.id,         meta::ReplicaState::kReceived,
-                     begin.taken,    begin.generation, source_.source};
+                     begin.taken,    begin.generation, source_.source,
+                     source_.name};
   request.role = site_->volume().record.replica;
   request.changes_bytes = changes_bytes;
-  request.use_reserve = replaces_a_snapshot();
+  request.use_reserve = replaces_a_snapshot() && !begin.carried;
   if (const auto* base = find_snapshot(site_->snapshots(), admitted_.base))
     request.snapshot = base->id;
   if (const auto* newest = newest_snapshot(site_->snapshots(), admitted_.link))
     request.newest = newest->id;
+  if (begin.carried) request.carried = {begin.taken, begin.scheduled_hour};
+  if (begin.chained) request.snapshot = last_carried_;
   const auto added = site_->add(request);
+  if (added && begin.carried) last_carried_ = added->id;
   if (added) return {};
   return added.error() == Reason::kInvalid ? Err(Reason::kCorrupt, added.message())
                                            : added.failure();
@@ -287,14 +367,17 @@ Result<std::string> Receiver::demote() {
   return request.name;
 }
 
-Result<void> Receiver::prune(const std::vector<std::uint64_t>& spared) {
-  std::uint64_t received = 0;
-  const auto expired = [&](const meta::SnapshotInfo& snapshot) {
-    return snapshot.record.replica->link == admitted_.link &&
-           (!snapshot.record.is_received() || ++received > kept_count()) &&
+Site::Unwanted Receiver::beyond(std::size_t kept, const std::vector<std::uint64_t>& spared) const {
+  return [link = admitted_.link, kept, spared,
+          received = std::size_t{0}](const meta::SnapshotInfo& snapshot) mutable {
+    return snapshot.record.replica->link == link &&
+           (!snapshot.record.is_received() || ++received > kept) &&
            std::ranges::count(spared, snapshot.record.replica->id) == 0;
   };
-  return site_->drop(expired, dropped_);
 }
 
-}  // namespace etcfs::ctl::replication
+Result<void> Receiver::prune(const std::vector<std::uint64_t>& spared) {
+  return site_->drop(beyond(kept_count(), spared), dropped_);
+}
+
+}  // namespace etcfs::replica

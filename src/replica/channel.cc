@@ -1,18 +1,12 @@
-#include "ctl/replication/channel.h"
+#include "replica/channel.h"
 
 #include <fmt/format.h>
-#include <poll.h>
-#include <unistd.h>
 #include <xxhash.h>
-
-#include <array>
-#include <span>
 
 #include "base/text.h"
 #include "block/little_endian.h"
-#include "ctl/progress/waiting.h"
 
-namespace etcfs::ctl::replication {
+namespace etcfs::replica {
 namespace {
 
 constexpr std::string_view kGreeting = "EtcFS replication 1\n";
@@ -23,17 +17,7 @@ std::uint64_t frame_checksum(std::uint64_t first_word, std::string_view payload)
   return XXH3_64bits_withSeed(payload.data(), payload.size(), first_word);
 }
 
-// Returns false if nothing has happened in that time.
-bool await_events(std::span<pollfd> wanted, Nanos timeout) {
-  const auto milliseconds = std::chrono::duration_cast<std::chrono::milliseconds>(timeout);
-  return ::poll(wanted.data(), wanted.size(), static_cast<int>(milliseconds.count())) != 0;
-}
-
 }  // namespace
-
-Err Channel::silence() const {
-  return Err(Reason::kTimeout, peer_ + " has been silent for longer than --idle-timeout");
-}
 
 Err Channel::unexpected(FrameKind kind) const {
   if (kind == FrameKind::kEnd)
@@ -53,45 +37,20 @@ Result<void> Channel::write(FrameKind kind, std::string_view payload) {
 }
 
 Result<void> Channel::write_all(std::string_view bytes) {
-  for (Waiting waiting(peer_ + " to accept data"); !bytes.empty(); waiting.note_progress()) {
-    const ssize_t done = ::write(output_, bytes.data(), bytes.size());
-    if (done > 0) {
-      bytes.remove_prefix(static_cast<std::size_t>(done));
-      written_ += static_cast<std::uint64_t>(done);
-      continue;
-    }
-    if (errno == EINTR) continue;
-    if (errno == EAGAIN) {
-      std::array<pollfd, 2> wanted{{{output_, POLLOUT}, {input_, POLLIN}}};
-      if (!await_events(wanted, idle_timeout_)) return silence();
-      if (wanted[1].revents == 0) continue;
-    } else if (errno != EPIPE && errno != ECONNRESET) {
-      return invalid(system_failure("cannot write to " + peer_).message());
-    }
-    // The two sides take turns, so only an error or the end can arrive now.
-    ETCFS_TRY(const Frame frame, read());
-    return unexpected(frame.kind);
+  ETCFS_TRY(const bool accepted, pipe_.write(bytes));
+  if (accepted) {
+    written_ += bytes.size();
+    return {};
   }
-  return {};
+  // The two sides take turns, so only an error or the end can arrive now.
+  ETCFS_TRY(const Frame frame, read());
+  return unexpected(frame.kind);
 }
 
 Result<void> Channel::fill(std::size_t bytes) {
   buffer_.resize(bytes);
-  Waiting waiting("a message from " + peer_);
-  for (std::size_t done = 0; done < bytes; waiting.note_progress()) {
-    pollfd wanted{input_, POLLIN};
-    if (!await_events({&wanted, 1}, idle_timeout_)) return silence();
-    if (wanted.revents == 0) continue;
-    const ssize_t got = ::read(input_, buffer_.data() + done, bytes - done);
-    if (got > 0) {
-      done += static_cast<std::size_t>(got);
-    } else if (got == 0 || errno == ECONNRESET) {
-      buffer_.resize(done);
-      break;
-    } else if (errno != EINTR && errno != EAGAIN) {
-      return invalid(system_failure("cannot read from " + peer_).message());
-    }
-  }
+  ETCFS_TRY(const std::size_t got, pipe_.read(buffer_));
+  buffer_.resize(got);
   return {};
 }
 
@@ -128,4 +87,4 @@ Result<std::string_view> Channel::expect(FrameKind kind) {
   return frame.payload;
 }
 
-}  // namespace etcfs::ctl::replication
+}  // namespace etcfs::replica

@@ -1,10 +1,10 @@
 // Decides whether a source may change a destination, and from which snapshot on.
 #pragma once
 
-#include "ctl/replication/site.h"
 #include "meta/schema/replication.h"
+#include "replica/site.h"
 
-namespace etcfs::ctl::replication {
+namespace etcfs::replica {
 
 struct Admission {
   std::uint64_t link = 0;
@@ -17,4 +17,4 @@ Result<Admission> admit(const meta::replication::Open& options,
                         const meta::replication::Offer& source, const meta::Volume& destination,
                         const Snapshots& snapshots);
 
-}  // namespace etcfs::ctl::replication
+}  // namespace etcfs::replica

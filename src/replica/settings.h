@@ -1,11 +1,11 @@
 // Carries a volume's schedule, quotas and storage settings to its copy, for a promotion.
 #pragma once
 
-#include "ctl/replication/site.h"
 #include "meta/schema/replication.h"
+#include "replica/site.h"
 #include "volume/catalog.h"
 
-namespace etcfs::ctl::replication {
+namespace etcfs::replica {
 
 // Both functions block.
 Result<meta::replication::Settings> read_settings(const volume::Catalog& catalog,
@@ -14,4 +14,4 @@ Result<meta::replication::Settings> read_settings(const volume::Catalog& catalog
 // stay until then. Returns a warning for each failure, and the next run tries again.
 std::vector<std::string> apply_settings(Site& copy, const meta::replication::Settings& settings);
 
-}  // namespace etcfs::ctl::replication
+}  // namespace etcfs::replica
