@@ -29,12 +29,12 @@ class BlockKinds(Damage):
     def losses(self, place, paths):
         """A new mount has nothing in its caches."""
         self.bed.umount("b")
-        self.flip_block(place)
+        self.flip_block(place, range(BLOCK))
         try:
             self.bed.mount("b")
             return {path: bad for path, data in paths.items() if (bad := self.bad_blocks(self.b / path, data, os.O_DIRECT))}
         finally:
-            self.flip_block(place)
+            self.flip_block(place, range(BLOCK))
 
     def test_only_its_own_data_is_lost(self):
         paths = self.fill()
@@ -58,9 +58,10 @@ class BlockKinds(Damage):
         lost = [self.losses(place, paths) for place, block in used.items() if place != 0 and block not in users]
         self.assertGreaterEqual(lost.count({}), 9, "both copies of four manifests, and a token")
         whole = list(range(MIB // BLOCK))
-        self.assertCountEqual([{f"{top}/{name}": whole for top in tops}
-                               for name in ("large", "other") for tops in (("v", "v/.snapshots/s"), ("copy",))],
-                              [found for found in lost if found])
+        for name in ("large", "other"):
+            lost.remove({f"{top}/{name}": whole for top in ("v", "v/.snapshots/s")})
+        (of_copy,) = (found for found in lost if found)  # the other files of a transfer have their sums in their records
+        self.assertIn(list(of_copy), [[path] for path in paths if path.startswith("copy/")])
 
 
 if __name__ == "__main__":

@@ -48,10 +48,11 @@ class Damage(TwoSites):
     def flip(self, path, block):
         return self.flip_block(self.device_block(path, block))
 
-    def flip_block(self, place):
+    def flip_block(self, place, offsets=(100,)):
         with mmap.mmap(-1, BLOCK) as buffer, open(os.open(self.bed.device, os.O_RDWR | os.O_DIRECT)) as device:
             os.preadv(device.fileno(), [buffer], place * BLOCK)
-            buffer[100] ^= 4
+            for offset in offsets:
+                buffer[offset] ^= 4
             os.pwrite(device.fileno(), buffer, place * BLOCK)
         return place
 
