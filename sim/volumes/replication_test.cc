@@ -38,7 +38,7 @@ class ReplicaLink {
     const TestSnapshot& taken = s_.snapshot(s_.a, s_.volume);
     staged = *taken.contents;
     meta::ControlRequest request{.operation = Operation::kReceiveSnapshot,
-                                 .name = taken.name,
+                                 .name = "replica-" + taken.name,
                                  .volume = copy_,
                                  .snapshot = newest()};
     request.replica = {.link = kLink, .id = ++transfers_};
@@ -368,7 +368,7 @@ TEST(Replication, ALateRequestDoesNotTurnTheCopyBack) {
   play_replica([](Scene& s, ReplicaLink& link) {
     meta::ControlRequest request = link.stage();
     s.ok(link.receive(s.a, request));
-    request.name = "late";
+    request.name = "replica-late";
     EXPECT_EQ(link.receive(s.b, request), EBUSY);
     request = link.stage();
     --request.replica->id;  // its stream has been replaced

@@ -156,7 +156,7 @@ TEST(Holds, ASnapshotThatIsCreatedWithAHoldRefusesAForcedRemovalMeanwhile) {
     meta::SnapshotInfo sent;
     const auto creation = s.begin([&] {
       const meta::ControlRequest request{.operation = Operation::kBeginSending,
-                                         .name = "sent",
+                                         .name = "replica-sent",
                                          .volume = s.volume.id,
                                          .replica = meta::ReplicaMark{.link = 1, .id = 1}};
       sent = s.query(s.a, request).snapshots.at(0);

@@ -78,6 +78,7 @@ std::uint64_t features_of(const meta::Snapshot& snapshot) {
   if (snapshot.replica) bits |= meta::kFeatureReplication;
   if (snapshot.last_pass) bits |= meta::kFeatureAdoption;
   if (!snapshot.holds.empty() || snapshot.scheduled_hour != 0) bits |= meta::kFeatureRetention;
+  if (snapshot.carried) bits |= meta::kFeatureCopySettings;
   return bits;
 }
 

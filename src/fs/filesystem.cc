@@ -216,7 +216,7 @@ Result<Entry> Filesystem::lookup_parent(Ino directory) {
 void Filesystem::add_reference(Ino ino, Ino parent) { tree_of(ino).add_reference(ino, parent); }
 
 void Filesystem::forget(Ino ino, std::uint64_t lookups) {
-  if (meta::in_snapshots(ino)) volumes_->successors.forget(ino);
+  if (meta::in_snapshots(ino)) volumes_->successors.forget(ino, lookups);
   impl_->coherence.forget(ino, lookups);
 }
 

@@ -41,7 +41,7 @@ void list(fuse_req_t r, fuse_ino_t ino, size_t size, off_t offset, fuse_file_inf
           packer.add(
               {meta::kSnapshotsName, (*hidden)->ino, fs::FileType::kDirectory, item.next_offset});
         if (!packer.add(item)) return false;
-        if (item.entry) referenced.push_back(item.ino);
+        if (item.entry) referenced.push_back(item.entry->ino);
         return true;
       });
   if (!done) return req.error(done.error());

@@ -1,10 +1,19 @@
 #include "replica/history.h"
 
+#include <fmt/format.h>
+
 #include <algorithm>
 
+#include "base/text.h"
+#include "volume/replicas.h"
 #include "volume/schedule_rules.h"
 
 namespace etcfs::replica {
+namespace {
+
+constexpr std::size_t kMaxNamedRefusals = 20;
+
+}  // namespace
 
 Result<Snapshots> own_snapshots(Site& site) {
   ETCFS_TRY(meta::ControlReply reply,
@@ -32,9 +41,38 @@ Snapshots expired_carried(const Snapshots& of_copy, const meta::replication::Nam
   Snapshots expired;
   for (const meta::SnapshotInfo& snapshot : of_copy)
     if (std::ranges::count(ids, snapshot.id) > 0 && snapshot.record.holds.empty() &&
-        std::ranges::count(of_source.names, snapshot.record.name) == 0)
+        !of_source.contains(snapshot.record.name))
       expired.push_back(snapshot);
   return expired;
+}
+
+meta::replication::Names missing_snapshots(const Snapshots& of_copy,
+                                           const meta::replication::Names& of_source,
+                                           const meta::CopySettings& settings,
+                                           std::vector<std::string>& warnings) {
+  std::map<std::string_view, const meta::Snapshot*> present;
+  for (const meta::SnapshotInfo& snapshot : of_copy)
+    present[snapshot.record.name] = &snapshot.record;
+  meta::replication::Names missing;
+  std::size_t refused = 0;
+  const auto refuse = [&](const std::string& name, std::string_view reason) {
+    if (++refused <= kMaxNamedRefusals)
+      warnings.push_back(
+          fmt::format("the copy lacks the snapshot {}: {}", in_quotes(name), reason));
+  };
+  for (const auto& entry : of_source.entries) {
+    if (const auto found = present.find(entry.name); found != present.end()) {
+      if (found->second->created != entry.created)
+        refuse(entry.name, "it has another one of that name; remove that to get this one");
+    } else if (const auto fits = volume::check_receive_limit(settings, entry.used_blocks); !fits) {
+      refuse(entry.name, fits.message());
+    } else {
+      missing.entries.push_back(entry);
+    }
+  }
+  if (refused > kMaxNamedRefusals)
+    warnings.push_back(fmt::format("the copy lacks {} more", refused - kMaxNamedRefusals));
+  return missing;
 }
 
 }  // namespace etcfs::replica

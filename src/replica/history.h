@@ -11,11 +11,18 @@ namespace etcfs::replica {
 Result<Snapshots> own_snapshots(Site& site);
 
 // One frame holds the names of so many.
-inline constexpr std::size_t kMaxCarriedSnapshots = 3900;
+inline constexpr std::size_t kMaxCarriedSnapshots = 3500;
 
 // The scheduled snapshots that transfers have carried, and that neither the source nor the copy's
 // schedule keeps any more.
 Snapshots expired_carried(const Snapshots& of_copy, const meta::replication::Names& of_source,
                           meta::Schedule schedule);
+
+// The source's snapshots that the copy lacks and accepts. Adds a warning for each one that it
+// cannot take.
+meta::replication::Names missing_snapshots(const Snapshots& of_copy,
+                                           const meta::replication::Names& of_source,
+                                           const meta::CopySettings& settings,
+                                           std::vector<std::string>& warnings);
 
 }  // namespace etcfs::replica

@@ -32,8 +32,9 @@ Result<void> Receiver::run(const Frame& first) {
     ETCFS_TRY(const Frame frame, channel_.read());
     if (frame.kind == FrameKind::kEnd) return {};
     if (frame.kind == FrameKind::kFinish || frame.kind == FrameKind::kNames) {
-      ETCFS_CHECK(frame.kind == FrameKind::kFinish ? finish(frame.payload)
-                                                   : compare_names(frame.payload));
+      ETCFS_CHECK(frame.kind == FrameKind::kFinish
+                      ? finish(frame.payload)
+                      : compare_names(frame.payload, /*dry_run=*/false));
       continue;
     }
     if (frame.kind != FrameKind::kBegin) return channel_.unexpected(frame.kind);
@@ -55,7 +56,7 @@ Result<void> Receiver::preview() {
   ETCFS_CHECK(place.mount->check_shared_locks());
   site_.emplace(place.mount);
   ETCFS_TRY(const auto found, find(place).context(path));
-  if (found) ETCFS_CHECK(site_->select(*found));
+  ETCFS_CHECK(site_->select(found.value_or(meta::VolumeInfo())));
   ETCFS_CHECK(channel_.write(FrameKind::kLocked, found ? site_->address() : ""));
   ETCFS_TRY(source_, channel_.expect(FrameKind::kOffer, wire::decode_offer));
   wire::Done done;
@@ -63,6 +64,8 @@ Result<void> Receiver::preview() {
   if (found) {
     if (site_->address() == source_.source) return invalid(path + " is the volume itself");
     ETCFS_TRY(admitted_, admit(options_, source_, found->record, site_->snapshots()).context(path));
+    if (found->record.replica.copy_of != 0)
+      ETCFS_CHECK(volume::check_receive_limit(found->record.copy, source_.used_blocks));
     choose_keep();
     dropped_ = site_->preview_drop(beyond(kept_count() - 1, {}));
     if (!options_.discard && found->record.replica.copy_of == 0) done.kept = "before-reversal-…";
@@ -70,7 +73,10 @@ Result<void> Receiver::preview() {
   }
   const wire::Ready ready{.link = admitted_.link, .base = admitted_.base};
   ETCFS_CHECK(channel_.write(FrameKind::kReady, wire::encode(ready)));
-  return report(std::move(done));
+  ETCFS_CHECK(report(std::move(done)));
+  ETCFS_TRY(const Frame frame, channel_.read());
+  if (frame.kind == FrameKind::kNames) return compare_names(frame.payload, /*dry_run=*/true);
+  return frame.kind == FrameKind::kEnd ? Result<void>() : channel_.unexpected(frame.kind);
 }
 
 Result<void> Receiver::lock_destination() {
@@ -216,26 +222,30 @@ Result<void> Receiver::carry(const wire::Begin& begin) {
   return report({});
 }
 
-Result<void> Receiver::compare_names(std::string_view frame) {
-  ETCFS_TRY(wire::Names names, wire::decode_names(frame).context("a message"));
+Result<void> Receiver::compare_names(std::string_view frame, bool dry_run) {
+  ETCFS_TRY(const wire::Names names, wire::decode_names(frame).context("a message"));
   if ((site_->features() & meta::kFeatureCopySettings) == 0)
-    return invalid(
-        "the copy is current, but --snapshots needs the feature 'copy-settings'; run etcfsctl "
-        "upgrade there");
-  ETCFS_TRY(const meta::VolumeInfo copy, current_volume());
-  ETCFS_TRY(const Snapshots own, own_snapshots(*site_));
-  for (const meta::SnapshotInfo& expired : expired_carried(own, names, copy.record.schedule)) {
+    return invalid("--snapshots needs the feature 'copy-settings'; run etcfsctl upgrade there");
+  meta::VolumeInfo copy;
+  Snapshots present;
+  if (site_->volume().id != VolumeId{}) {  // a dry run creates no copy
+    ETCFS_TRY(copy, current_volume());
+    ETCFS_TRY(present, own_snapshots(*site_));
+  }
+  const meta::Schedule schedule =
+      dry_run ? schedule_after(copy.record, names.schedule) : copy.record.schedule;
+  for (const meta::SnapshotInfo& expired : expired_carried(present, names, schedule)) {
     const auto removed =
-        site_->call({.operation = ControlOperation::kRemoveSnapshot, .snapshot = expired.id});
+        dry_run
+            ? meta::ControlReply()
+            : site_->call({.operation = ControlOperation::kRemoveSnapshot, .snapshot = expired.id});
     removed ? dropped_.names.push_back(expired.record.name)
             : dropped_.warnings.push_back(removed.message());
   }
-  std::set<std::string_view> present;
-  for (const Snapshots* list : {&own, &site_->snapshots()})
-    for (const meta::SnapshotInfo& snapshot : *list) present.insert(snapshot.record.name);
-  std::erase_if(names.names,
-                [&present](const std::string& name) { return present.contains(name); });
-  ETCFS_CHECK(channel_.write(FrameKind::kNames, wire::encode(names)));
+  present.insert(present.end(), site_->snapshots().begin(), site_->snapshots().end());
+  const wire::Names missing =
+      missing_snapshots(present, names, copy.record.copy, dropped_.warnings);
+  ETCFS_CHECK(channel_.write(FrameKind::kNames, wire::encode(missing)));
   return report({});
 }
 

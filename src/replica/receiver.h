@@ -31,7 +31,7 @@ class Receiver {
       const meta::replication::Begin& begin);
   Result<void> check_room(std::string_view size_frame, bool carried) const;
   Result<void> finish(std::string_view frame);
-  Result<void> compare_names(std::string_view frame);
+  Result<void> compare_names(std::string_view frame, bool dry_run);
   Result<void> report(meta::replication::Done done);
   Result<void> store_keep();
   std::size_t received_count() const { return history_length(site_->snapshots(), admitted_.link); }

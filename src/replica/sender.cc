@@ -32,7 +32,9 @@ Result<wire::Offer> Sender::make_offer() const {
       .source = site_.address(),
       .generation = shown ? shown->record.replica->generation : volume.replica.generation,
       .from_copy = volume.replica.copy_of != 0,
-      .name = site_.mount().description()};
+      .name = site_.mount().description(),
+      .used_blocks =
+          static_cast<std::uint64_t>((shown ? shown->record.usage : site_.volume().usage).blocks)};
   if (offer.from_copy && !shown) return invalid("the volume is a copy that has no files yet");
   for (const meta::SnapshotInfo& snapshot : site_.snapshots()) {
     const meta::ReplicaMark& mark = *snapshot.record.replica;
@@ -57,12 +59,14 @@ Result<wire::Offer> Sender::negotiate(FrameKind kind, const wire::Open& open) {
   return offer;
 }
 
-Result<SendReport> Sender::preview(const wire::Open& open) {
+Result<SendReport> Sender::preview(const wire::Open& open, bool with_snapshots) {
   ETCFS_CHECK(negotiate(FrameKind::kOpenDryRun, open));
   if (const auto* base = find_snapshot(site_.snapshots(), ready_.base))
     report_.base = base->record.name;
   ETCFS_CHECK(await_done());
   note_removed_here(ready_.link);
+  ETCFS_TRY(const Snapshots wanted, with_snapshots ? wanted_snapshots() : Snapshots());
+  for (const meta::SnapshotInfo& snapshot : wanted) report_.carried.push_back(snapshot.record.name);
   return std::move(report_);
 }
 
@@ -154,7 +158,7 @@ Result<meta::SnapshotInfo> Sender::take_snapshot(std::uint64_t generation) {
                                .peer_name = ready_.name};
   meta::ControlRequest request{
       .operation = ControlOperation::kBeginSending,
-      .name = fmt::format("{}-{:08x}", timed_name("replica", now), mark.id >> 32),
+      .name = fmt::format("{}-{:08x}", timed_name(volume::kReplicaPrefix, now), mark.id >> 32),
       .volume = site_.lineage()};
   request.replica = mark;
   request.use_reserve = base_ != nullptr;  // which this snapshot replaces
@@ -226,25 +230,33 @@ Result<void> Sender::transfer(const meta::SnapshotInfo& snapshot, std::uint64_t 
   return drop_older(snapshot);
 }
 
+// The receiver also removes the carried snapshots that have expired.
+Result<Snapshots> Sender::wanted_snapshots() {
+  ETCFS_TRY(Snapshots own, own_snapshots(site_));
+  if (own.size() > kMaxCarriedSnapshots) {
+    own.resize(kMaxCarriedSnapshots);
+    report_.warnings.push_back(fmt::format("--snapshots covers only the newest {}", own.size()));
+  }
+  wire::Names names{.schedule = site_.volume().record.schedule};
+  for (const meta::SnapshotInfo& snapshot : own)
+    names.entries.push_back({snapshot.record.name, snapshot.record.created,
+                             static_cast<std::uint64_t>(snapshot.record.usage.blocks)});
+  ETCFS_CHECK(channel_.write(FrameKind::kNames, wire::encode(names)));
+  ETCFS_TRY(const wire::Names missing, channel_.expect(FrameKind::kNames, wire::decode_names));
+  ETCFS_CHECK(await_done());
+  std::erase_if(own, [&missing](const auto& one) { return !missing.contains(one.record.name); });
+  return own;
+}
+
 // From the newest to the oldest, each as its difference from the previous one. The copy thus gets
 // the current files first, and stores a block that several of them share once.
 Result<void> Sender::carry_snapshots() {
   if (ready_.version < wire::kTakesFinish)
     return invalid(
         "the copy is current, but the destination runs release 0.3, which lacks --snapshots");
-  ETCFS_TRY(Snapshots own, own_snapshots(site_));
-  if (own.size() > kMaxCarriedSnapshots) {
-    own.resize(kMaxCarriedSnapshots);
-    report_.warnings.push_back(fmt::format("--snapshots covers only the newest {}", own.size()));
-  }
-  wire::Names names;
-  for (const meta::SnapshotInfo& snapshot : own) names.names.push_back(snapshot.record.name);
-  ETCFS_CHECK(channel_.write(FrameKind::kNames, wire::encode(names)));
-  ETCFS_TRY(const wire::Names missing, channel_.expect(FrameKind::kNames, wire::decode_names));
-  ETCFS_CHECK(await_done());
+  ETCFS_TRY(const Snapshots wanted, wanted_snapshots().context("the copy is current"));
   SnapshotRef base = base_;
-  for (const meta::SnapshotInfo& snapshot : own) {
-    if (std::ranges::count(missing.names, snapshot.record.name) == 0) continue;
+  for (const meta::SnapshotInfo& snapshot : wanted) {
     if (!source_.check_not_removed({base.get()})) base = base_;
     ETCFS_TRY(base, carry(base, snapshot)
                         .context("the copy is current, but lacks the snapshot " +

@@ -30,7 +30,8 @@ class Sender {
   // Call one of these, once. They block.
   Result<SendReport> run(const meta::replication::Open& open, bool with_snapshots = false);
   // Changes nothing, and reports what a run with changes would keep and remove.
-  Result<SendReport> preview(const meta::replication::Open& open);
+  Result<SendReport> preview(const meta::replication::Open& open, bool with_snapshots);
+  const SendReport& unfinished() const { return report_; }  // after a failure
 
  private:
   Result<meta::replication::Offer> make_offer() const;
@@ -40,6 +41,7 @@ class Sender {
   Result<SentStream> send(const SnapshotRef& base, const SnapshotRef& snapshot,
                           meta::replication::Begin begin);
   Result<void> commit(const SentStream& sent, std::string_view phase);
+  Result<Snapshots> wanted_snapshots();
   Result<void> carry_snapshots();
   Result<SnapshotRef> carry(const SnapshotRef& base, const meta::SnapshotInfo& snapshot);
   Result<void> transfer(const meta::SnapshotInfo& snapshot, std::uint64_t offset);

@@ -101,6 +101,10 @@ Result<Settings> read_settings(const volume::Catalog& catalog, const meta::Volum
   return settings;
 }
 
+meta::Schedule schedule_after(const meta::Volume& copy, meta::Schedule of_source) {
+  return hashes_of({.schedule = of_source})[0] == copy.copy.applied[0] ? copy.schedule : of_source;
+}
+
 std::vector<std::string> apply_settings(Site& copy, const Settings& settings) {
   const meta::SettingHashes wanted = hashes_of(settings),
                             before = copy.volume().record.copy.applied;

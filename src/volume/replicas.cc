@@ -3,16 +3,24 @@
 #include <fmt/format.h>
 
 #include <algorithm>
+#include <set>
 
+#include "base/figures.h"
 #include "meta/schema/usage.h"
 
 namespace etcfs::volume {
 namespace {
 
+// A copy may have thousands of carried snapshots that are newer. This reads none of them.
 Result<FoundSnapshot> newest_marked(const Catalog& catalog, VolumeId lineage, std::uint64_t link,
                                     bool only_received, Revision at) {
-  ETCFS_TRY(std::vector<SnapshotId> ids, catalog.live_snapshots(lineage, {}, at));
-  std::ranges::sort(ids);  // the numbers descend with time
+  ETCFS_TRY(const auto names,
+            catalog.list(catalog.keys().snapshot_name(lineage, kReplicaPrefix), at));
+  std::set<SnapshotId> ids;  // the numbers descend with time
+  for (const meta::KeyValue& name : names) {
+    ETCFS_TRY(const std::uint64_t id, meta::decode_number(name.value));
+    ids.insert(SnapshotId{id});
+  }
   for (const SnapshotId id : ids) {
     ETCFS_TRY(auto stored, catalog.snapshot(id, at));
     const meta::Snapshot& record = stored.record;
@@ -53,9 +61,9 @@ Result<std::uint64_t> promotion_bytes(const Catalog& catalog) {
 Result<void> check_receive_limit(const meta::CopySettings& copy, std::uint64_t blocks) {
   if (copy.max_blocks == 0 || blocks <= copy.max_blocks) return {};
   return invalid(
-      fmt::format("the files take {} bytes, which exceeds the copy's limit of {} bytes; see "
+      fmt::format("the files take {}, which exceeds the copy's limit of {}; see "
                   "etcfsctl volume set --receive-limit",
-                  blocks << kBlockShift, copy.max_blocks << kBlockShift));
+                  human_bytes(blocks << kBlockShift), human_bytes(copy.max_blocks << kBlockShift)));
 }
 
 // Release 0.3 stored no number, so such a copy keeps as many as it has.

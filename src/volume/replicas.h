@@ -7,6 +7,9 @@
 
 namespace etcfs::volume {
 
+// The name of each snapshot with a ReplicaMark begins with this.
+inline constexpr std::string_view kReplicaPrefix = "replica";
+
 // The attribute of a staging file that describes its stream. It begins with ReplicaMark::id.
 inline constexpr const char* kCheckpointAttribute = "user.checkpoint";
 

@@ -108,6 +108,41 @@ class Standby(TwoSites):
         self.assertEqual({*names, "sub", "new0", "new1", "new2"}, set(os.listdir(directory)))
         self.assertEqual(MIB, os.stat("sub/file", dir_fd=directory).st_size)
 
+    def test_a_working_directory_stays_attached(self):
+        (self.volume / "top/inner").mkdir(parents=True)
+        self.run_times(1, "--keep=1")
+        seen = self.b / "copy/top"
+        top, inner = (os.open(path, os.O_RDONLY) for path in (seen, seen / "inner"))
+        for descriptor in (top, inner):
+            self.addCleanup(os.close, descriptor)
+        number = os.fstat(inner).st_ino
+        for run in range(2):
+            (self.volume / f"a{run}").mkdir()
+            self.run_times(1)
+            self.eventually(1, lambda: len(self.report("snapshot", "list", self.a)["snapshots"]))
+        time.sleep(10.5)  # the kernel then looks the name up again
+        self.assertEqual(number, os.stat("inner", dir_fd=top).st_ino)
+        self.assertEqual(str(seen / "inner"), os.readlink(f"/proc/self/fd/{inner}"))
+        self.assertEqual([number] * 2, [(seen / "inner").stat().st_ino, *(entry.inode() for entry in os.scandir(seen))])
+
+    def test_a_snapshot_that_the_copy_cannot_take_stops_no_other(self):
+        self.ctl("snapshot", "create", self.volume, "older")
+        (self.volume / "large").write_bytes(os.urandom(2 * MIB))
+        self.ctl("snapshot", "create", self.volume, "large")
+        (self.volume / "large").unlink()
+        time.sleep(1)  # times of creation are in seconds
+        self.ctl("snapshot", "create", self.volume, "newer")
+        self.assertEqual(3, len(self.replicate(self.volume, self.copy, "--snapshots", "--dry-run")["sent_snapshots"]))
+        self.run_times(1)
+        self.ctl("volume", "set", self.copy, "--receive-limit=1M")
+        for options in (["--dry-run"], []):
+            done = self.ctl("volume", "replicate", self.volume, self.copy, "--snapshots", "--json", *options)
+            self.assertIn("lacks the snapshot 'large'", done.stderr)
+            self.assertEqual(["newer", "older"], json.loads(done.stdout)["sent_snapshots"])
+        carried = self.copy / ".snapshots"
+        self.ctl("volume", "dump", carried / "newer", "--since=older", "--file", "/dev/null")
+        self.refused("is newer than", "volume", "dump", carried / "older", "--since=newer", "--file", "/dev/null")
+
     def test_the_snapshots_of_the_source_are_carried(self):
         def listed(volume):
             return {snapshot["name"]: (snapshot["created"], everything(volume / ".snapshots" / snapshot["name"]))
@@ -153,6 +188,8 @@ class Standby(TwoSites):
         self.ctl("volume", "set", self.copy, "--receive-limit=1M")
         (self.volume / "large").write_bytes(os.urandom(2 * MIB))
         self.refused("--receive-limit", "volume", "replicate", self.volume, self.copy)
+        self.refused("--receive-limit", "volume", "replicate", self.volume, self.copy, "--dry-run")
+        self.refused("--via 'ssh HOST'", "volume", "replicate", self.volume, f"standby:{self.copy}")
         self.assertEqual((before, ["copy"]), (everything(self.copy), os.listdir(self.a)))
         (self.volume / "large").unlink()
         self.run_times(1)
@@ -275,6 +312,10 @@ class DamagedCopy(Damage):
         self.expect_error("a", DAMAGED)
         self.assertEqual((3, {"small": (1, 1), "both": (1, 0)}), repair(copy, self.volume, "--all", status=1))
         self.assertEqual(files["small"], (self.b / "copy/small").read_bytes())
+        self.put("later", BLOCK)
+        self.flip(self.volume / "later", 0)
+        self.scrub(status=1)
+        self.assertEqual(["later"], self.report("volume", "repair", self.volume, copy, status=1)["not_covered"])
         self.refused("no transfer", "volume", "repair", self.volume, self.a / "clone")
         self.refused("not a volume", "volume", "repair", self.volume, self.a / "none")
         self.refused("accepts only", "volume", "repair", self.volume, copy, "--command", f"{RECEIVE} {self.volume}")

@@ -2,6 +2,7 @@
 #include <fmt/format.h>
 
 #include "check/repair/draft.h"
+#include "meta/schema/features.h"
 
 namespace etcfs::repair {
 namespace {
@@ -25,18 +26,23 @@ class OwnerPass {
     for (const auto& [id, records] : image_.owner_records) {
       if (volumes_.loading.contains(id)) continue;  // its job deletes the keys
       const bool exists = volumes_.volumes.contains(id);
-      const volume::OwnerAmounts counted = tallies[id].sums(records.metadata);
+      const bool metadata = records.counted ? records.metadata : counts_metadata();
+      const volume::OwnerAmounts counted = tallies[id].sums(metadata);
       if (exists && is_sound(id, records, counted)) continue;
       volumes_.jobs.erase({meta::JobKind::kOwners, id});
       for (const auto& [key, share] : records.shares) erase(key);
       if (exists && !records.limits.empty())
-        rebuild(id, counted, records.metadata);
+        rebuild(id, counted, metadata);
       else
         remove(id, records);
     }
   }
 
  private:
+  bool counts_metadata() const {
+    return image_.super && (image_.super->incompatible_features & meta::kFeatureOwnerMetadata) != 0;
+  }
+
   // A later put of the key replaces this, so all changes are in one stage.
   void erase(const std::string& key) { draft_.change(Stage::kVolumes, key, std::nullopt); }
 

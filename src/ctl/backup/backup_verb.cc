@@ -71,6 +71,7 @@ class BackupCommand {
 
   int run() {
     if (const int status = open_device()) return status;
+    if (const int status = choose_path()) return status;
     if (options_.dry_run) return preview();
     if (const int status = create_file()) return status;
     if (const int status = take_snapshot()) return status;
@@ -88,6 +89,12 @@ class BackupCommand {
     const int error = errno;
     progress_.clear();
     return c_.fail(fmt::format("cannot write {}: {}", path_.string(), std::strerror(error)));
+  }
+
+  int fail_directory() const {
+    const char* const cause = std::strerror(errno);
+    return c_.fail(
+        fmt::format("cannot create a file in {}: {}", path_.parent_path().string(), cause));
   }
 
   template <class Record>
@@ -126,7 +133,7 @@ class BackupCommand {
 
   std::string default_name() const { return fmt::format("{}-{}.etcfs", c_.common.fs_name, name_); }
 
-  int create_file() {
+  int choose_path() {
     std::error_code error;
     path_ = c_.common.operands.at(1);
     if (std::filesystem::is_directory(path_, error) || !path_.has_filename())
@@ -145,10 +152,12 @@ class BackupCommand {
       if (!empty && !old && old.error() != Reason::kCorrupt)
         return c_.fail(path_.string() + " exists and is not a backup, so it is not replaced");
     }
+    return 0;
+  }
+
+  int create_file() {
     const Path directory = path_.parent_path();
-    if (!file_.create(directory, name_))
-      return c_.fail(
-          fmt::format("cannot create a file in {}: {}", directory.string(), std::strerror(errno)));
+    if (!file_.create(directory, name_)) return fail_directory();
     const Waiting waiting("another backup of this filesystem into " + directory.string());
     while (!file_.try_lock_name(c_.common.fs_name))
       rt::sleep_for(1ms * (50 + rt::Runtime::current().random_below(100)));
@@ -318,10 +327,8 @@ class BackupCommand {
 
   // The new backup would have the lowest number, and count as one of --keep.
   int preview() {
-    std::error_code error;
-    const Path target = std::filesystem::absolute(c_.common.operands.at(1), error);
-    const Path directory =
-        std::filesystem::is_directory(target, error) ? target : target.parent_path();
+    const Path directory = path_.parent_path();
+    if (::access((directory / ".").c_str(), W_OK) != 0) return fail_directory();
     if (const int status = retention_.load()) return status;
     if (options_.keep > 0) health_ = backup::examine(c_, nullptr, on_progress_);
     progress_.clear();

@@ -150,9 +150,9 @@ class Salvage {
       out << fmt::format("copied all {} bytes to {}\n", size_, in_quotes(to_));
     else if (client_)
       out << fmt::format(
-          "{} of {} bytes cannot be verified; {} has {} of them as the device does, and zeros for "
-          "the others:\n{}",
-          lost, size_, in_quotes(to_), unverified, table.text());
+          "{} of {} bytes are damaged. In {}, {} of them are unverified data from the device, and "
+          "{} are zeros:\n{}",
+          lost, size_, in_quotes(to_), unverified, lost - unverified, table.text());
     else
       out << fmt::format("{} of {} bytes cannot be read, and are zeros in {}:\n{}", lost, size_,
                          in_quotes(to_), table.text());

@@ -86,7 +86,9 @@ class DumpCommand {
     if (!found) return invalid("--since: " + found.message());
     if (found->snapshot.record.volume != snapshot_.record.volume || found->mountpoint != mountpoint)
       return invalid("--since: " + since + " belongs to another volume or mount");
-    if (found->snapshot.id < snapshot_.id)
+    const meta::Snapshot &base = found->snapshot.record, &own = snapshot_.record;
+    if (base.carried || own.carried ? !live_ && base.created > own.created
+                                    : found->snapshot.id < snapshot_.id)
       return invalid("--since: " + since + " is newer than " + path_);
     base_ = found->snapshot;
     base_volume_path_ = found->volume_path;

@@ -64,7 +64,7 @@ Result<RepairReport> BlockRepair::run(const std::string& other_path) {
 }
 
 // A finding may be of the live file or of any snapshot. A renamed live file still has its number.
-Result<std::optional<std::set<Ino>>> BlockRepair::listed_files() const {
+Result<std::optional<std::set<Ino>>> BlockRepair::listed_files() {
   const volume::Catalog catalog = reader_.catalog();
   ETCFS_TRY(const meta::RangeReply reply, catalog.read({meta::scrub_key(catalog.tree_keys())}));
   const meta::ScrubState scrub = meta::scrub_state_of(reply);
@@ -86,6 +86,8 @@ Result<std::optional<std::set<Ino>>> BlockRepair::listed_files() const {
         take_until(path, '/');
       }
       ETCFS_TRY(const std::optional<Ino> named, find_in(*snapshot_->manifest, path));
+      ETCFS_TRY(const auto numbered, snapshot_->manifest->stored_inode(found.ino));
+      if (!named && !numbered) report_.not_covered.insert(found.path.substr(root.size()));
       listed->insert({found.ino, named.value_or(found.ino)});
     }
   }

@@ -20,6 +20,7 @@ struct RepairReport {
   std::string snapshot;
   std::uint64_t read_files = 0;
   std::vector<RepairedFile> files;
+  std::set<std::string> not_covered;  // the scrubber lists them, but the snapshot lacks them
 };
 
 class BlockRepair {
@@ -36,7 +37,7 @@ class BlockRepair {
   Result<RepairReport> run(const std::string& other_path);  // blocks
 
  private:
-  Result<std::optional<std::set<Ino>>> listed_files() const;  // absent: the list is incomplete
+  Result<std::optional<std::set<Ino>>> listed_files();  // absent: the list is incomplete
   Result<void> find_damage(Ino ino, const meta::Inode& inode);
   // Returns why this block stays damaged, or nothing. An error ends the command.
   Result<std::string> repair(Ino ino, const std::string& path, std::uint64_t block);

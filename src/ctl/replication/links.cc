@@ -73,8 +73,7 @@ std::string links_as_table(const std::vector<Link>& links) {
         {link.role, link.current ? utc({.sec = link.current->replica->taken}) : "never",
          link.current ? fmt::format("{}:{:02}:{:02}", lag / 3600, lag / 60 % 60, lag % 60) : "-",
          link.peer.empty() ? "-" : link.peer,
-         link.path + (link.peer_name.empty() ? "" : " (peer: " + link.peer_name + ")") +
-             (link.unfinished ? " (unfinished transfer)" : "")});
+         link.path + (link.unfinished ? " (unfinished transfer)" : "")});
   }
   return table.text();
 }

@@ -40,7 +40,10 @@ replica::Locate locate_within(std::string directory, Progress& progress) {
           &progress](const std::string& path) -> Result<replica::Place> {
     if (path.empty() || path.find('\0') != path.npos) return invalid("the path is not valid");
     const auto [above, name] = split_name(std::filesystem::path(directory) / path);
-    ETCFS_TRY(const MountedDirectory parent, resolve_directory(above));
+    Result<MountedDirectory> found = resolve_directory(above);
+    if (!found && path.find(':') < path.find('/'))
+      return invalid(found.message() + "; for another host, pass its path and --via 'ssh HOST'");
+    ETCFS_TRY(const MountedDirectory parent, std::move(found));
     if (!directory.empty()) {
       ETCFS_TRY(const MountedDirectory allowed, resolve_directory(directory));
       if (allowed.ino != parent.ino || allowed.mountpoint != parent.mountpoint)

@@ -96,7 +96,13 @@ class ReplicateCommand {
       const replica::SnapshotSource source(reader.device(), [&reader] { return reader.catalog(); });
       replica::Sender sender(site, source, channel,
                              [&progress](auto... state) { progress.show(state...); });
-      return options_.dry_run ? sender.preview(open) : sender.run(open, options_.snapshots);
+      auto report = options_.dry_run ? sender.preview(open, options_.snapshots)
+                                     : sender.run(open, options_.snapshots);
+      if (!report && !options_.dry_run) {
+        progress.clear();
+        print_snapshots(sender.unfinished(), context_.err);
+      }
+      return report;
     };
     const auto sent = session_.run<replica::SendReport>(send);
     if (!sent) return kFailed;
@@ -156,12 +162,17 @@ class ReplicateCommand {
           human_bytes(session_.bytes_written()),
           sent.resumed_bytes == 0 ? "" : ", resumed after " + human_bytes(sent.resumed_bytes));
     if (dry && options_.open.discard) out << "would discard the destination's own files\n";
+    print_snapshots(sent, out);
+  }
+
+  void print_snapshots(const replica::SendReport& sent, std::ostream& out) const {
+    const bool dry = options_.dry_run;
     if (!sent.kept.empty())
       out << fmt::format("its previous files {} in the snapshot {}\n", dry ? "would be" : "are",
                          escape_controls(sent.kept));
     const char* const removed = dry ? "would remove" : "removed";
     for (const std::string& name : sent.carried)
-      out << "sent the snapshot " << escape_controls(name) << '\n';
+      out << (dry ? "would send" : "sent") << " the snapshot " << escape_controls(name) << '\n';
     for (const std::string& name : sent.removed)
       out << removed << " the copy's snapshot " << escape_controls(name) << '\n';
     for (const std::string& name : sent.removed_here)
@@ -188,6 +199,8 @@ void print_repairs(const RepairReport& report, bool dry_run, const Context& cont
       (file.problem.empty() ? json.null_field("problem") : json.field("problem", file.problem))
           .end();
     }
+    json.end().begin_array("not_covered");
+    for (const std::string& path : report.not_covered) json.item(path);
     context.out << json.end().end().text();
     return;
   }
@@ -196,6 +209,8 @@ void print_repairs(const RepairReport& report, bool dry_run, const Context& cont
                                dry_run ? "would repair" : "repaired", file.repaired_blocks,
                                file.damaged_blocks, in_quotes(file.path),
                                file.problem.empty() ? "" : "; " + escape_controls(file.problem));
+  for (const std::string& path : report.not_covered)
+    context.out << "cannot repair " << in_quotes(path) << ", which the last transfer lacks\n";
   context.out << fmt::format(
       "read {} files of the snapshot {}, of which {} had damage. Later writes are not covered; "
       "scrub the data to see what remains\n",
@@ -210,9 +225,8 @@ int repair_volume(const RepairOptions& options, const Context& context) {
   });
   if (!report) return kFailed;
   print_repairs(*report, options.repair.dry_run, context);
-  return std::ranges::all_of(report->files, [](const auto& file) { return file.problem.empty(); })
-             ? 0
-             : kFailed;
+  const auto repaired = [](const RepairedFile& file) { return file.problem.empty(); };
+  return report->not_covered.empty() && std::ranges::all_of(report->files, repaired) ? 0 : kFailed;
 }
 
 Result<void> serve_channel(replica::Channel& channel, const replica::Locate& locate) {

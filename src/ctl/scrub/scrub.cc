@@ -89,6 +89,7 @@ void print_totals(const Context& context, const ScrubPass& pass) {
   const auto media = [](const meta::ScrubFinding& f) { return f.is_about_data(); };
   if (std::any_of(pass.findings.begin(), pass.findings.end(), media))
     out << "Restore these files from an intact snapshot, a replica or a dump. Check the device.\n"
+           "'etcfsctl volume repair VOLUME OTHER' takes the damaged blocks from a replica.\n"
            "'etcfsctl salvage FILE OUTPUT' copies the readable parts of a file.\n";
   if (!std::all_of(pass.findings.begin(), pass.findings.end(), media))
     out << "To repair the metadata, unmount all nodes and run etcfsctl fsck --repair "

@@ -294,8 +294,8 @@ void warn_about_limits(std::ostream& err, const Limits& limits, const meta::Volu
 
 std::string copy_settings_text(const meta::CopySettings& copy) {
   const std::uint32_t kept = std::max(copy.keep, copy.min_keep);
-  std::string text =
-      kept == 0 ? "keeps as many snapshots as it has" : fmt::format("keeps {} snapshots", kept);
+  std::string text = kept == 0 ? "keeps as many snapshots as it has"
+                               : fmt::format("keeps {} received snapshots", kept);
   if (copy.min_keep != 0) text += fmt::format(" (at least {})", copy.min_keep);
   if (copy.max_blocks != 0) text += " and accepts " + human_bytes(copy.max_blocks << kBlockShift);
   return text;

@@ -125,6 +125,9 @@ std::optional<VolumeDetails> read_details(const MountedVolume& found, std::ostre
   if (!origins) return std::nullopt;
   details.origin = (*origins)[volume.record.origin];
   details.snapshots = *snapshots;
+  if (std::ranges::any_of(*snapshots, &meta::Snapshot::carried, &meta::SnapshotInfo::record))
+    std::ranges::stable_sort(details.snapshots, {},
+                             [](const auto& snapshot) { return snapshot.record.created; });
   std::erase_if(*snapshots, [](const auto& snapshot) { return !snapshot.record.replica; });
   std::ranges::sort(*snapshots, {}, &meta::SnapshotInfo::id);
   details.links = replication::links_of(mountpoint, volume, *snapshots);
@@ -178,6 +181,8 @@ std::string details_as_text(const VolumeDetails& details) {
                         ? ""
                         : fmt::format("{}; the newest is {}", details.snapshots.size(),
                                       details.snapshots.back().record.name));
+  for (const replication::Link& link : details.links)
+    if (!link.peer_name.empty()) line("peer", link.peer_name + " (" + link.peer + ")");
   if (!details.quotas.empty()) text += '\n' + owners_as_table(details.quotas);
   if (!details.links.empty()) text += '\n' + replication::links_as_table(details.links);
   return text;

@@ -47,6 +47,7 @@ Result<SnapshotCreator::Created> SnapshotCreator::create(const meta::ControlRequ
   meta::SnapshotInfo& info = created.info;
   info.record.scheduled_hour = scheduled_hour;
   if (request.carried && request.operation == meta::ControlOperation::kReceiveSnapshot) {
+    info.record.carried = true;
     info.record.created = request.carried->created;
     info.record.scheduled_hour = request.carried->scheduled_hour;
   } else if (request.replica && request.operation != meta::ControlOperation::kCreateSnapshot) {

@@ -43,6 +43,12 @@ Result<FileSummary> SnapshotView::summarize(Ino shown, const meta::Inode& inode)
   const auto add = [&hash](auto... values) {
     ((hash = mix_version(hash, static_cast<std::uint64_t>(values))), ...);
   };
+  // Programs compare the numbers of a directory before and after they open it, also across a
+  // switch.
+  if (is_in_copy() && S_ISDIR(inode.mode)) {
+    add(record_.volume.v, stored(shown).v, inode.btime.sec, inode.btime.nsec);
+    return FileSummary{.st_ino = Ino{kVersionBase | hash >> 4}};
+  }
   add(stored(shown).v, inode.size, inode.ctime.sec, inode.ctime.nsec);
   meta::Extent run;
   const auto end_run = [&] {

@@ -19,7 +19,7 @@ Result<Successors::Origin> Successors::describe(SnapshotView& view, Ino ino) con
   Origin origin{.lineage = view.record().volume,
                 .stored = view.stored(ino),
                 .st_ino = summary.st_ino,
-                .version = S_ISDIR(inode->mode) ? 0 : summary.version,
+                .version = summary.version,
                 .btime = inode->btime,
                 .ctime = inode->ctime,
                 .current = ino};
@@ -37,6 +37,8 @@ Result<void> Successors::remember(SnapshotView& view, Ino ino) {
   ETCFS_TRY(const Origin origin, describe(view, ino));
   if (origins_.size() >= next_sweep_) drop_closed_files();
   origins_.emplace(ino, origin);
+  if (const auto known = directories_.find(ino); known != directories_.end())
+    children_[{known->second.parent, origin.stored}] = ino;
   return {};
 }
 
@@ -47,9 +49,36 @@ void Successors::drop_closed_files() {
   next_sweep_ = kOriginsPerSweep + 2 * origins_.size();
 }
 
-// The kernel may have looked the file up and opened it again before its FORGET arrives.
-void Successors::forget(Ino ino) {
+void Successors::add_reference(Ino ino, Ino parent) {
+  if (ino.is_directory())
+    ++directories_.try_emplace(ino, Reference{.parent = parent}).first->second.lookups;
+}
+
+void Successors::forget(Ino ino, std::uint64_t lookups) {
+  if (const auto known = directories_.find(ino); known != directories_.end()) {
+    if (known->second.lookups > lookups) {
+      known->second.lookups -= lookups;
+      return;
+    }
+    if (const std::optional<Origin> origin = origin_of(ino))
+      if (const auto child = children_.find({known->second.parent, origin->stored});
+          child != children_.end() && child->second == ino)
+        children_.erase(child);
+    directories_.erase(known);
+  }
+  // The kernel may have looked the file up and opened it again before its FORGET arrives.
   if (!d_.opens.info(ino)) origins_.erase(ino);
+}
+
+Ino Successors::known_child(Ino parent, Ino stored, Ino now) {
+  const auto found = children_.find({parent, stored});
+  if (found == children_.end()) return now;
+  const Ino known = found->second;
+  if (const Ino at = current(known); at != now) {
+    const Result<ViewRef> view = d_.views.open(at.family());
+    if (!view && view.error() == Reason::kStale) (void)follow(known, at);
+  }
+  return current(known) == now ? known : now;
 }
 
 std::optional<Successors::Origin> Successors::origin_of(Ino ino) const {

@@ -74,6 +74,8 @@ Result<void> ReplicaService::describe(VolumeId volume, meta::ControlReply& reply
 
 Result<void> ReplicaService::add_snapshot(meta::ControlRequest request, Task& task,
                                           meta::ControlReply& reply) const {
+  if (!request.carried && !request.name.starts_with(volume::kReplicaPrefix))
+    return invalid("the name of a replicated snapshot must begin with 'replica'");
   const bool receives = request.operation == meta::ControlOperation::kReceiveSnapshot;
   request.replica->state = receives ? meta::ReplicaState::kReceived : meta::ReplicaState::kSending;
   request.temporary = false;

@@ -1,5 +1,7 @@
 #include "meta/schema/replication.h"
 
+#include <algorithm>
+
 #include "replication.pb.h"
 
 namespace etcfs::meta::replication {
@@ -42,6 +44,7 @@ std::string encode(const Offer& offer) {
   out.set_source(offer.source);
   out.set_generation(offer.generation);
   out.set_name(offer.name);
+  out.set_used_blocks(offer.used_blocks);
   out.set_from_copy(offer.from_copy);
   for (const std::uint64_t id : offer.snapshots) out.add_snapshots(id);
   for (const std::uint64_t link : offer.links) out.add_links(link);
@@ -56,7 +59,8 @@ Result<Offer> decode_offer(std::string_view bytes) {
                in.from_copy(),
                {in.snapshots().begin(), in.snapshots().end()},
                {in.links().begin(), in.links().end()},
-               in.name()};
+               in.name(),
+               in.used_blocks()};
 }
 
 std::string encode(const Ready& ready) {
@@ -173,16 +177,31 @@ Result<Finish> decode_finish(std::string_view bytes) {
   return Finish{in.unchanged_at(), std::move(settings)};
 }
 
+bool Names::contains(std::string_view name) const {
+  return std::ranges::find(entries, name, &Entry::name) != entries.end();
+}
+
 std::string encode(const Names& names) {
   pb::ReplicationNames out;
-  for (const std::string& name : names.names) out.add_names(name);
+  for (const Names::Entry& entry : names.entries) {
+    pb::ReplicationNames::Entry& added = *out.add_entries();
+    added.set_name(entry.name);
+    added.set_created(entry.created);
+    added.set_used_blocks(entry.used_blocks);
+  }
+  out.set_hourly(names.schedule.hourly);
+  out.set_daily(names.schedule.daily);
+  out.set_weekly(names.schedule.weekly);
   return out.SerializeAsString();
 }
 
 Result<Names> decode_names(std::string_view bytes) {
   pb::ReplicationNames in;
   if (!read_message(in, bytes)) return Reason::kCorrupt;
-  return Names{{in.names().begin(), in.names().end()}};
+  Names names{.schedule = {in.hourly(), in.daily(), in.weekly()}};
+  for (const pb::ReplicationNames::Entry& entry : in.entries())
+    names.entries.push_back({entry.name(), entry.created(), entry.used_blocks()});
+  return names;
 }
 
 std::string encode(const Fetch& fetch) {

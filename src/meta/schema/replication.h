@@ -35,6 +35,7 @@ struct Offer {
   std::vector<std::uint64_t> snapshots;  // all that the source has
   std::vector<std::uint64_t> links;      // those whose copy was at that address
   std::string name;                      // for ReplicaMark::peer_name
+  std::uint64_t used_blocks = 0;         // by its files, for a dry run
 };
 
 // What a receiver can do. 0: release 0.3. 1: it takes the frame kSize, and keeps what --full
@@ -93,7 +94,15 @@ struct Finish {
 
 // Of snapshots. They follow Finish if the source's own ones are carried.
 struct Names {
-  std::vector<std::string> names;
+  struct Entry {
+    std::string name;
+    std::int64_t created = 0;
+    std::uint64_t used_blocks = 0;
+  };
+  std::vector<Entry> entries;
+  Schedule schedule;  // of the source
+
+  bool contains(std::string_view name) const;
 };
 
 // `volume repair` asks for a block of a file in a snapshot that both sides have.

@@ -137,13 +137,14 @@ struct Snapshot {
   // Equal inode numbers in two manifests mean the same file only if this is equal too. It is 0 for
   // this filesystem's numbers, and otherwise the ReplicaMark::id of the transfer that brought them.
   std::uint64_t numbering = 0;
+  // It is one of the snapshots of a copy's source, so only `created` tells its age.
+  bool carried = false;
   std::optional<OriginPass> last_pass;
 
   // How many family numbers it takes. A received snapshot also appears in its copy's root, under a
   // second set of numbers.
   std::uint64_t numbers() const { return is_received() ? 2 * families : families; }
-  // Whether a transfer has brought it from the schedule of a copy's source.
-  bool is_carried_from_schedule() const { return scheduled_hour != 0 && numbering != 0; }
+  bool is_carried_from_schedule() const { return carried && scheduled_hour != 0; }
   bool is_received() const { return replica && replica->state == ReplicaState::kReceived; }
 };
 

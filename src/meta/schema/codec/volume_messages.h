@@ -151,6 +151,7 @@ inline void store(pb::Snapshot& out, const Snapshot& snapshot) {
   for (const std::string& tag : snapshot.holds) out.add_holds(tag);
   out.set_scheduled_hour(snapshot.scheduled_hour);
   out.set_numbering(snapshot.numbering);
+  out.set_carried(snapshot.carried);
   if (const std::optional<OriginPass>& pass = snapshot.last_pass) {
     out.mutable_last_pass()->set_kept_blocks(pass->kept_blocks);
     out.mutable_last_pass()->set_ended(pass->ended);
@@ -183,6 +184,7 @@ inline Result<Snapshot> load(const pb::Snapshot& in) {
   snapshot.holds.insert(in.holds().begin(), in.holds().end());
   snapshot.scheduled_hour = in.scheduled_hour();
   snapshot.numbering = in.numbering();
+  snapshot.carried = in.carried();
   if (const pb::OriginPass& pass = in.last_pass(); in.has_last_pass())
     snapshot.last_pass = {pass.kept_blocks(), pass.ended(), pass.pause_seconds(), pass.complete()};
   return snapshot;
