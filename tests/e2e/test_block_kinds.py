@@ -32,7 +32,8 @@ class BlockKinds(Damage):
         self.flip_block(place, range(BLOCK))
         try:
             self.bed.mount("b")
-            return {path: bad for path, data in paths.items() if (bad := self.bad_blocks(self.b / path, data, os.O_DIRECT))}
+            return {path: bad for path, data in paths.items()
+                    if (bad := self.bad_blocks(self.b / path, data, os.O_DIRECT))}
         finally:
             self.flip_block(place, range(BLOCK))
 
@@ -54,13 +55,13 @@ class BlockKinds(Damage):
                      for in_copy in (False, True)]
             self.assertCountEqual([side for side in sides if side], lost, (path, block))
 
-        # The rest are manifests, the backup's token, sum blocks and blocks that have been freed. Block 0 has no file's data.
+        # The rest are manifests, the backup's token, sum blocks and freed blocks. Block 0 has no file's data.
         lost = [self.losses(place, paths) for place, block in used.items() if place != 0 and block not in users]
         self.assertGreaterEqual(lost.count({}), 9, "both copies of four manifests, and a token")
         whole = list(range(MIB // BLOCK))
         for name in ("large", "other"):
             lost.remove({f"{top}/{name}": whole for top in ("v", "v/.snapshots/s")})
-        (of_copy,) = (found for found in lost if found)  # the other files of a transfer have their sums in their records
+        (of_copy,) = (found for found in lost if found)  # a transfer's other files have their sums in their records
         self.assertIn(list(of_copy), [[path] for path in paths if path.startswith("copy/")])
 
 

@@ -93,7 +93,8 @@ class Quotas(VolumeCase):
         self.assertIsNone(as_user(ANN, os.link, self.on_a / "first", self.on_a / "link"))
         self.assertIsNone(as_user(BOB, overwrite, self.on_a / "other", bytes(2 * MIB)))
         self.assertEqual({"kind": "user", "id": ANN, "name": None, "used_bytes": MIB, "limit_bytes": MIB,
-                          "used_inodes": 3, "limit_inodes": 3, "metadata_bytes": 1088, "metadata_limit_bytes": 268 << 10},
+                          "used_inodes": 3, "limit_inodes": 3, "metadata_bytes": 1088,
+                          "metadata_limit_bytes": 268 << 10},
                          self.owners()["user", ANN])
         self.assertEqual([["KIND", "ID", "USED", "SIZE LIMIT", "INODES", "INODE LIMIT", "NAME"],
                           ["user", str(ANN), "1.0 MiB", "1.0 MiB", "3", "3", "-"],

@@ -80,7 +80,7 @@ class Scrub(testbed.Case):
         (self.a / "volume/file").write_bytes(data)
         ctl("snapshot", "create", self.a / "volume", "snapshot")
         ctl("volume", "clone", self.a / "volume/.snapshots/snapshot", "clone")
-        self.assertIn(scrub() - before - MIB, range(4097, 2 * 4096))  # the token has a block, and the manifest less
+        self.assertIn(scrub() - before - MIB, range(1, 4096))  # the manifest
         ctl("volume", "remove", self.a, "volume", "--yes", "--force")
         scrub()
         self.assertEqual(data, (self.b / "clone/file").read_bytes())

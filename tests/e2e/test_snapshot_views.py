@@ -344,7 +344,8 @@ class SnapshotViews(CtlCase):
         with opened(on_a / "sparse", os.O_WRONLY | os.O_CREAT) as file:
             os.pwrite(file, b"x", 8 * MIB)
         snapshot = self.snapshot(on_b)
-        with opened(snapshot / "sparse", os.O_RDONLY) as source, opened(on_b / "copy", os.O_WRONLY | os.O_CREAT) as copy:
+        with opened(snapshot / "sparse", os.O_RDONLY) as source, \
+                opened(on_b / "copy", os.O_WRONLY | os.O_CREAT) as copy:
             while os.copy_file_range(source, copy, 16 * MIB):
                 pass
         self.assertEqual((bytes(8 * MIB) + b"x", 8), ((on_a / "copy").read_bytes(), (on_a / "copy").stat().st_blocks))

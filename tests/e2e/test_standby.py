@@ -198,7 +198,8 @@ class Standby(TwoSites):
     def test_a_promoted_volume_has_the_settings_of_its_source(self):
         def settings(volume):
             shown = self.report("volume", "show", volume)
-            return [shown[name] for name in ("schedule", "owners", "limit_metadata_bytes", "overwrite", "cluster_bytes")]
+            return [shown[name]
+                    for name in ("schedule", "owners", "limit_metadata_bytes", "overwrite", "cluster_bytes")]
 
         self.ctl("volume", "set", self.volume, "--metadata=3M", "--overwrite=in-place", "--cluster-size=64K")
         self.ctl("quota", "set", self.volume, "--user=5", "--user=6", "--size=1M")
@@ -234,12 +235,14 @@ class DamagedCopy(Damage):
     def manifest_blocks(self, volume, name):
         """Without the token. The manifests of these tests take one block."""
         (snapshot,) = self.report("snapshot", "list", volume, name)["snapshots"]
-        listing = json.loads(self.etcdctl("get", "--prefix", f"/etcfs/{self.bed.fs}/snapmap/{snapshot['id']:010x}", "-wjson"))
+        prefix = f"/etcfs/{self.bed.fs}/snapmap/{snapshot['id']:010x}"
+        listing = json.loads(self.etcdctl("get", "--prefix", prefix, "-wjson"))
         blocks = []
         for part in listing["kvs"]:
             numbers = [sum((byte & 127) << 7 * place for place, byte in enumerate(varint))
                        for varint in re.findall(rb"[\x80-\xff]*[\0-\x7f]", base64.b64decode(part["value"]))]
-            blocks += [block for first, count in zip(numbers[3::6], numbers[5::6]) for block in range(first, first + count)]
+            blocks += [block for first, count in zip(numbers[3::6], numbers[5::6])
+                       for block in range(first, first + count)]
         return blocks[1:]
 
     def erase(self, block):
@@ -296,7 +299,8 @@ class DamagedCopy(Damage):
         def repair(*args, status=0):
             report = self.report("volume", "repair", *args, status=status)
             self.assertEqual(snapshot, report["snapshot"])
-            return report["read_files"], {f["path"]: (f["damaged_blocks"], f["repaired_blocks"]) for f in report["files"]}
+            return report["read_files"], {f["path"]: (f["damaged_blocks"], f["repaired_blocks"])
+                                          for f in report["files"]}
 
         for options in (["--dry-run"], []):
             self.assertEqual((2, {"small": (1, 1), "large": (2, 2)}), repair(self.seen, copy, *options))
