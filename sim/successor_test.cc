@@ -320,7 +320,9 @@ TEST(Successor, TreatsALockAsLostUntilItsHolderWasCheckedAfterALoss) {
       const std::vector<std::byte> data(10);
       fs::Handle locked = 0;
       bed.in(a, [&] {
-        const auto other = a.fs().create({}, kRootIno, "locked", 0644, O_RDWR);
+        // The lock returns only if the other node has not entered its directory.
+        const auto directory = a.fs().mkdir({}, kRootIno, "d", 0755);
+        const auto other = a.fs().create({}, directory->ino, "locked", 0644, O_RDWR);
         locked = other->open.handle;
         EXPECT_TRUE(a.fs().setlk({}, other->entry.attr.ino, locked, flocked(3, Type::kWrite), false));
         EXPECT_TRUE(a.fs().syncfs());
@@ -332,12 +334,15 @@ TEST(Successor, TreatsALockAsLostUntilItsHolderWasCheckedAfterALoss) {
         EXPECT_TRUE(b.fs().write({}, b.file, b.handle, 0, data, {}));
         EXPECT_TRUE(b.fs().fsync(b.file, b.handle, false));
       });
-      Machine& rejoined = mount.next();
-      EXPECT_EQ(rejoined.node().losses().files.size(), 1u);
-      EXPECT_TRUE(rejoined.fs().lost_locks().empty());
+      a.kv().set_partitioned(false);
+      rt::sleep_for(10s);  // it learns of the fence
+      bed.in(a, [&] { a.rejoin(); });
+      mount.seal();
+      EXPECT_EQ(a.node().losses().files.size(), 1u);
+      EXPECT_TRUE(a.fs().lost_locks().empty());
       if (checked)
-        bed.in(rejoined, [&] {
-          EXPECT_TRUE(rejoined.fs().stop_holders([](const auto&) { return fs::StoppedHolders{}; }));
+        bed.in(a, [&] {
+          EXPECT_TRUE(a.fs().stop_holders([](const auto&) { return fs::StoppedHolders{}; }));
         });
       mount.memory().commit();
       const std::vector<fs::LockedHandle> lost = mount.next().fs().lost_locks();

@@ -409,7 +409,7 @@ TEST(PinChains, EachRemovalFreesWhatTheListHasPromised) {
       s.unlink(s.a, s.volume, 0);
       s.await("the blocks to be retained", [&] { return s.retained_blocks() == 8 + 3; });
       for (const unsigned n : order) {
-        constexpr std::uint64_t kTokenAndManifest = 2;
+        constexpr std::uint64_t kTokenAndManifest = 3;  // which is stored twice
         std::uint64_t expected = s.retained_blocks() + kTokenAndManifest;
         for (const meta::SnapshotInfo& listed : live_snapshots_of(s, true))
           if (listed.id == series[n]->id) expected -= listed.exclusive_blocks;
