@@ -108,22 +108,17 @@ class Standby(TwoSites):
         self.assertEqual({*names, "sub", "new0", "new1", "new2"}, set(os.listdir(directory)))
         self.assertEqual(MIB, os.stat("sub/file", dir_fd=directory).st_size)
 
-    def test_a_working_directory_stays_attached(self):
-        (self.volume / "top/inner").mkdir(parents=True)
-        self.run_times(1, "--keep=1")
-        seen = self.b / "copy/top"
-        top, inner = (os.open(path, os.O_RDONLY) for path in (seen, seen / "inner"))
-        for descriptor in (top, inner):
-            self.addCleanup(os.close, descriptor)
-        number = os.fstat(inner).st_ino
-        for run in range(2):
-            (self.volume / f"a{run}").mkdir()
-            self.run_times(1)
-            self.eventually(1, lambda: len(self.report("snapshot", "list", self.a)["snapshots"]))
-        time.sleep(10.5)  # the kernel then looks the name up again
-        self.assertEqual(number, os.stat("inner", dir_fd=top).st_ino)
-        self.assertEqual(str(seen / "inner"), os.readlink(f"/proc/self/fd/{inner}"))
-        self.assertEqual([number] * 2, [(seen / "inner").stat().st_ino, *(entry.inode() for entry in os.scandir(seen))])
+    def test_an_incremental_archive_gets_a_change_that_arrives_late(self):
+        def archive():
+            return testbed.run(["tar", "-g", self.p / "state", "-cvf", self.p / "tar", "-C", self.copy, "."])
+
+        (self.volume / "dir").mkdir()
+        (self.volume / "dir/file").write_text("old")
+        self.replicate(self.volume, self.copy)
+        (self.volume / "dir/file").write_text("new")
+        archive()
+        self.replicate(self.volume, self.copy)
+        self.assertIn("./dir/file", archive().stdout)
 
     def test_a_snapshot_that_the_copy_cannot_take_stops_no_other(self):
         self.ctl("snapshot", "create", self.volume, "older")

@@ -5,6 +5,7 @@
 #include "check/check.h"
 #include "check/repair/draft.h"
 #include "volume/pins.h"
+#include "volume/replicas.h"
 
 namespace etcfs::repair {
 namespace {
@@ -295,10 +296,11 @@ class SnapshotPass {
       const auto own = stored_.snapshot_names.find({snapshot.volume, snapshot.name});
       const bool available =
           own != stored_.snapshot_names.end() && !names.contains({snapshot.volume, snapshot.name});
-      if (offered.contains(id) && !available)
+      const std::string prefix = snapshot.replica ? fmt::format("{}-", volume::kReplicaPrefix) : "";
+      if (offered.contains(id) && !available && offered.at(id).second.starts_with(prefix))
         std::tie(snapshot.volume, snapshot.name) = offered.at(id);
       for (int n = 0; !names.try_emplace({snapshot.volume, snapshot.name}, id).second; ++n)
-        snapshot.name = fmt::format("recovered-{:010x}-{}", id.v, n);
+        snapshot.name = fmt::format("{}recovered-{:010x}-{}", prefix, id.v, n);
       report("corrected", id, "name the snapshot '" + check::printable(snapshot.name) + "'");
     }
     for (const auto& [name, id] : stored_.snapshot_names)

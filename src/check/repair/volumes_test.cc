@@ -306,6 +306,15 @@ TEST_F(RepairVolumes, ACopyHidesNoFilesAndKeepsItsInodeNumbers) {
   EXPECT_EQ(image().volume_records.next_snapshot.v, kSnapshot.v - 4);
 }
 
+TEST_F(RepairVolumes, ASentSnapshotKeepsANameThatReplicationFinds) {
+  change_snapshot([](meta::Snapshot& snapshot) {
+    snapshot.name = "replica-1";  // its key has another name
+    snapshot.replica = {.link = 1, .id = 1, .state = meta::ReplicaState::kSent};
+  });
+  repair();
+  EXPECT_EQ(image().volume_records.snapshots.at(kSnapshot).name, "replica-1");
+}
+
 TEST_F(RepairVolumes, RemovesJobsThatWouldDeleteWhatIsInUse) {
   put_job(JobKind::kLoad, kVolume, {}, 1);
   put_job(JobKind::kReclaim, kClone);

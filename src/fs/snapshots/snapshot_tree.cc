@@ -67,13 +67,6 @@ Result<Entry> SnapshotTree::entry_of(SnapshotView& view, Ino ino) {
   return Entry{ino, attr_of(summary, *inode), attr_timeout_of(*inode), kTimeout};
 }
 
-Result<Entry> SnapshotTree::child_of(Ino parent, SnapshotView& view, Ino stored) {
-  ETCFS_TRY(const Ino ino, view.shown(stored));
-  ETCFS_TRY(Entry entry, entry_of(view, ino));
-  if (!view.contains(parent.family())) entry.ino = d_.successors.known_child(parent, stored, ino);
-  return entry;
-}
-
 template <class Body>
 auto SnapshotTree::with_view(Ino ino, const Body& body)
     -> decltype(body(std::declval<SnapshotView&>(), ino)) {
@@ -166,7 +159,8 @@ Result<Entry> SnapshotTree::lookup(const Caller&, Ino parent, std::string_view n
   return with_view(parent, [&](SnapshotView& view, Ino at) -> Result<Entry> {
     ETCFS_TRY(const auto dirent, view.manifest().entry(view.stored(at), name));
     if (!dirent) return Entry{};  // not cached, so that its removal can fail with EROFS
-    return child_of(parent, view, dirent->ino);
+    ETCFS_TRY(const Ino ino, view.shown(dirent->ino));
+    return entry_of(view, ino);
   });
 }
 
@@ -303,19 +297,12 @@ Result<void> SnapshotTree::list_snapshots(Ino index, std::uint64_t offset, const
   return {};
 }
 
-Ino SnapshotTree::st_ino_of(Ino directory) {
-  if (!meta::in_snapshots(directory) || is_index(directory)) return directory;
-  const auto entry =
-      with_view(directory, [this](SnapshotView& view, Ino at) { return entry_of(view, at); });
-  return entry ? entry->attr.ino : directory;
-}
-
 Result<void> SnapshotTree::readdir(Ino ino, std::uint64_t offset, bool plus,
                                    const DirFiller& fill) {
-  if (offset < 1 && !fill({".", st_ino_of(ino), FileType::kDirectory, 1})) return {};
+  if (offset < 1 && !fill({".", ino, FileType::kDirectory, 1})) return {};
   if (offset < kFirstOffset) {
     ETCFS_TRY(const Ino parent, parent_of(ino));
-    if (!fill({"..", st_ino_of(parent), FileType::kDirectory, kFirstOffset})) return {};
+    if (!fill({"..", parent, FileType::kDirectory, kFirstOffset})) return {};
   }
   if (is_index(ino)) return list_snapshots(ino, offset, fill);
   bool begun = false;
@@ -327,10 +314,8 @@ Result<void> SnapshotTree::readdir(Ino ino, std::uint64_t offset, bool plus,
                    .type = static_cast<FileType>(stored.dirent.type),
                    .next_offset = kFirstOffset + listing.offset_of(stored.position + 1)};
       ETCFS_TRY(item.ino, view.shown(stored.dirent.ino));
-      const bool hashed = item.type == FileType::kRegular ||
-                          (item.type == FileType::kDirectory && view.is_in_copy());
-      if (!plus && !hashed) return fill(item);
-      ETCFS_TRY(const Entry entry, child_of(ino, view, stored.dirent.ino));
+      if (!plus && item.type != FileType::kRegular) return fill(item);
+      ETCFS_TRY(const Entry entry, entry_of(view, item.ino));
       item.ino = entry.attr.ino;
       if (plus) item.entry = &entry;
       return fill(item);

@@ -36,7 +36,7 @@ class SnapshotTree final : public Tree {
   Result<Entry> lookup(const Caller& caller, Ino parent, std::string_view name) override;
   Result<Entry> lookup_handle(Ino ino) override;
   Result<Entry> lookup_parent(Ino directory) override;
-  void add_reference(Ino ino, Ino parent) override { d_.successors.add_reference(ino, parent); }
+  void add_reference(Ino ino, Ino) override { d_.successors.add_reference(ino); }
 
   Result<AttrReply> getattr(Ino ino) override;
   Result<std::uint32_t> flags(Ino ino) override;
@@ -61,8 +61,6 @@ class SnapshotTree final : public Tree {
   auto with_view(Ino ino, const Body& body) -> decltype(body(std::declval<SnapshotView&>(), ino));
   Result<std::shared_ptr<const meta::Inode>> record(Ino ino);
   Result<Entry> entry_of(SnapshotView& view, Ino ino);
-  Result<Entry> child_of(Ino parent, SnapshotView& view, Ino stored);
-  Ino st_ino_of(Ino directory);
   Result<VolumeId> lineage_of(Ino index);
   Result<std::string> path_of(Ino ino);
   Result<Ino> parent_of(Ino directory);

@@ -36,19 +36,14 @@ Ino SnapshotView::stored(Ino shown) const {
 // All snapshots have the st_dev of the mount, and diff(1) does not compare files with equal
 // numbers. So the number covers the file's blocks, which cannot change while a snapshot has them.
 // Directories keep their own numbers for the same reason, and files with several links because
-// archivers would link them across snapshots.
+// archivers would link them across snapshots. In a copy, a directory's new number also tells
+// `tar --listed-incremental` to read files whose times are older than their arrival.
 Result<FileSummary> SnapshotView::summarize(Ino shown, const meta::Inode& inode) {
   FileSummary summary{shown};
   std::uint64_t hash = 0;
   const auto add = [&hash](auto... values) {
     ((hash = mix_version(hash, static_cast<std::uint64_t>(values))), ...);
   };
-  // Programs compare the numbers of a directory before and after they open it, also across a
-  // switch.
-  if (is_in_copy() && S_ISDIR(inode.mode)) {
-    add(record_.volume.v, stored(shown).v, inode.btime.sec, inode.btime.nsec);
-    return FileSummary{.st_ino = Ino{kVersionBase | hash >> 4}};
-  }
   add(stored(shown).v, inode.size, inode.ctime.sec, inode.ctime.nsec);
   meta::Extent run;
   const auto end_run = [&] {

@@ -19,7 +19,7 @@ Result<Successors::Origin> Successors::describe(SnapshotView& view, Ino ino) con
   Origin origin{.lineage = view.record().volume,
                 .stored = view.stored(ino),
                 .st_ino = summary.st_ino,
-                .version = summary.version,
+                .version = S_ISDIR(inode->mode) ? 0 : summary.version,
                 .btime = inode->btime,
                 .ctime = inode->ctime,
                 .current = ino};
@@ -37,8 +37,6 @@ Result<void> Successors::remember(SnapshotView& view, Ino ino) {
   ETCFS_TRY(const Origin origin, describe(view, ino));
   if (origins_.size() >= next_sweep_) drop_closed_files();
   origins_.emplace(ino, origin);
-  if (const auto known = directories_.find(ino); known != directories_.end())
-    children_[{known->second.parent, origin.stored}] = ino;
   return {};
 }
 
@@ -49,36 +47,18 @@ void Successors::drop_closed_files() {
   next_sweep_ = kOriginsPerSweep + 2 * origins_.size();
 }
 
-void Successors::add_reference(Ino ino, Ino parent) {
-  if (ino.is_directory())
-    ++directories_.try_emplace(ino, Reference{.parent = parent}).first->second.lookups;
+void Successors::add_reference(Ino ino) {
+  if (ino.is_directory()) ++directory_lookups_[ino];
 }
 
 void Successors::forget(Ino ino, std::uint64_t lookups) {
-  if (const auto known = directories_.find(ino); known != directories_.end()) {
-    if (known->second.lookups > lookups) {
-      known->second.lookups -= lookups;
-      return;
-    }
-    if (const std::optional<Origin> origin = origin_of(ino))
-      if (const auto child = children_.find({known->second.parent, origin->stored});
-          child != children_.end() && child->second == ino)
-        children_.erase(child);
-    directories_.erase(known);
+  if (const auto known = directory_lookups_.find(ino); known != directory_lookups_.end()) {
+    known->second -= std::min(known->second, lookups);
+    if (known->second > 0) return;
+    directory_lookups_.erase(known);
   }
   // The kernel may have looked the file up and opened it again before its FORGET arrives.
   if (!d_.opens.info(ino)) origins_.erase(ino);
-}
-
-Ino Successors::known_child(Ino parent, Ino stored, Ino now) {
-  const auto found = children_.find({parent, stored});
-  if (found == children_.end()) return now;
-  const Ino known = found->second;
-  if (const Ino at = current(known); at != now) {
-    const Result<ViewRef> view = d_.views.open(at.family());
-    if (!view && view.error() == Reason::kStale) (void)follow(known, at);
-  }
-  return current(known) == now ? known : now;
 }
 
 std::optional<Successors::Origin> Successors::origin_of(Ino ino) const {

@@ -3,7 +3,6 @@
 // the copy shows then (docs/architecture/replication.md).
 #pragma once
 
-#include <map>
 #include <unordered_map>
 
 #include "fs/open/open_file_table.h"
@@ -32,17 +31,13 @@ class Successors {
 
   // For a directory that the kernel has, or a file that it opens. May block.
   Result<void> remember(SnapshotView& view, Ino ino);
-  // Mirror the kernel's lookup counts.
-  void add_reference(Ino ino, Ino parent);
+  // These two mirror the kernel's lookup counts.
+  void add_reference(Ino ino);
   void forget(Ino ino, std::uint64_t lookups);
   std::optional<Origin> origin_of(Ino ino) const;
   Ino current(Ino ino) const;
   // After `stale` has lost its snapshot. kStale if the inode has no successor. Blocks.
   Result<Ino> follow(Ino ino, Ino stale);
-
-  // The inode under which the kernel knows a subdirectory of `parent`, if `now` is its successor;
-  // otherwise `now`. Another number would detach the working directories in it. May block.
-  Ino known_child(Ino parent, Ino stored, Ino now);
 
   // Converts between the offsets of a directory's listing and the positions in its successor.
   class Listing {
@@ -61,14 +56,8 @@ class Successors {
   Result<Origin> describe(SnapshotView& view, Ino ino) const;
   void drop_closed_files();
 
-  struct Reference {
-    std::uint64_t lookups = 0;
-    Ino parent;  // the first one
-  };
-
   const Deps d_;
-  std::unordered_map<Ino, Reference> directories_;
-  std::map<std::pair<Ino, Ino>, Ino> children_;  // by parent and stored number
+  std::unordered_map<Ino, std::uint64_t> directory_lookups_;
   std::unordered_map<Ino, Origin> origins_;
   std::size_t next_sweep_ = 0;
 };
