@@ -200,6 +200,11 @@ TEST(ReplicationProtocol, APipeThatEndsAnywhereLeavesAWholeCopy) {
       return error;
     });
     EXPECT_GT(failures, 10U);
+    for (unsigned file = 0; file < 2; ++file) {  // one run carries both, each from the previous one
+      s.snapshot(s.a, s.volume);
+      s.write(s.a, s.volume, file, 5);
+    }
+    s.ok(s.replicate(s.a, s.b, copy, /*with_snapshots=*/true));
     for (const TestSnapshot& snapshot : s.snapshots()) {
       Contents carried;
       s.ok(s.read_tree(s.b, copy.name + "/.snapshots/" + snapshot.name, carried));

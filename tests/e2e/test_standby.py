@@ -7,6 +7,7 @@ import json
 import mmap
 import os
 import re
+import tempfile
 import time
 
 import testbed
@@ -110,8 +111,9 @@ class Standby(TwoSites):
 
     def test_an_incremental_archive_gets_a_change_that_arrives_late(self):
         def archive():
-            return testbed.run(["tar", "-g", self.p / "state", "-cvf", self.p / "tar", "-C", self.copy, "."])
+            return testbed.run(["tar", "-g", "state", "-cvf", "archive", "-C", self.copy, "."], cwd=scratch)
 
+        scratch = self.enterContext(tempfile.TemporaryDirectory())
         (self.volume / "dir").mkdir()
         (self.volume / "dir/file").write_text("old")
         self.replicate(self.volume, self.copy)
