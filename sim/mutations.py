@@ -650,6 +650,12 @@ add_directed([
     ("copy: a reversal keeps no files", "src/replica/receiver.cc",
      "request.discard = options_.discard;", "request.discard = true;", "AnInterruptedReversal"),
 ], "volume_scenario_test ReplicationProtocol")
+add_directed([
+    ("rejoin: the node serves no request for space", "src/block/space.cc",
+     "if (!restoring || !continues_epoch)", "if (!restoring)", "ARejoiningNodeKeepsOnly"),
+    ("rejoin: the node gives away the space of its changes", "src/block/space.cc",
+     "releaser.hold_back(needed_blocks)", "releaser.hold_back(0 * needed_blocks)", "ARejoiningNodeKeepsOnly"),
+], "scenario_test Rejoin")
 
 # The list of full map chunks. The fifth field begins the name of the directed test in scenario_test.
 MAP_STORE, AUDIT = "src/block/space/free_map_store.cc", "src/cluster/scrub/blocks.cc"
@@ -728,7 +734,7 @@ REJOIN_MUTATIONS = [
     ("rejoin: names go on after a conflict", REJOIN, "follows_loss(change.at)", "false",
      "NamesStop"),
     ("rejoin: a dead writer in place is ignored", VERSIONS, "if (locked) return false;", "", "AnOverwrite"),
-    ("rejoin: a quota refuses repeated data", "src/block/space.cc", "generation != 0 || rejoins", "generation != 0",
+    ("rejoin: a quota refuses repeated data", "src/block/space.cc", "impl_->restoring = true;", "",
      "ALoweredQuota"),
     ("rejoin: repeated data has no allowance", "src/fs/quota/quota_escrow.cc", "needed && rejoining()", "false",
      "NamesAreRepeated"),

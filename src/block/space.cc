@@ -2,83 +2,15 @@
 // docs/architecture/allocation.md lists the job of each class.
 #include "block/space.h"
 
-#include <optional>
-#include <utility>
-
 #include "base/assert.h"
 #include "base/log.h"
 #include "block/overwrite_reserve.h"
-#include "block/space/arena_follower.h"
-#include "block/space/arena_releaser.h"
 #include "block/space/evacuation.h"
-#include "block/space/pin_keeper.h"
-#include "block/space/run_supplier.h"
 #include "block/space/snapshot_abort.h"
-#include "block/space/space_requester.h"
-#include "block/space/summary_watch.h"
-#include "block/space/watch_throttle.h"
-#include "meta/recovering_watch.h"
+#include "block/space/space_impl.h"
 #include "meta/schema/features.h"
 
 namespace etcfs::block {
-
-// Each class depends only on those declared before it.
-struct Space::Impl {
-  Impl(meta::Kv& kv, const meta::Keys& keys, const meta::Guard& guard, meta::CommitStream& stream,
-       meta::Super super)
-      : session(kv, keys, guard, stream), geometry(std::move(super)) {}
-  ~Impl() {
-    if (group) group->kill();
-    if (watcher) watcher->kill();
-  }
-
-  void background();
-  void throttle_watch();
-  Result<void> recover_watch();
-  void dispatch(const meta::WatchBatch& batch);
-  void merge_freed();
-  Result<void> reserve(std::uint64_t blocks, std::uint64_t headroom, SpaceRequester::From from);
-  void note_request(std::uint64_t blocks) {
-    if (allocator.running_low()) wakeup.signal();
-    runs.note_request(blocks);
-  }
-
-  SpaceSession session;
-  Wakeup wakeup;
-  Geometry geometry;
-  LocalWriter writer;
-  BlockAllocator allocator{geometry};
-  ArenaDirectory directory{session, geometry, allocator};
-  SummaryWatch summaries{session, directory};
-  FreeMapStore maps{session, wakeup, geometry, allocator, directory};
-  DeferredFree frees{session, wakeup, geometry, allocator, maps};
-  FreedInbox inbox{session, geometry, allocator, maps, frees};
-  RequestQueue queue{session, wakeup};
-  ArenaOwnership ownership{session, wakeup, geometry, allocator, directory, maps, inbox, queue};
-  SpaceRequester requester{session, wakeup, geometry,  allocator, directory,
-                           inbox,   queue,  ownership, writer};
-  ArenaFollower follower{session, geometry, queue, ownership, requester};
-  RunSupplier runs{wakeup, geometry, allocator, directory, queue, ownership};
-  Discarder discarder{session, geometry, allocator};
-  ArenaReleaser releaser{session, wakeup, geometry,  allocator, directory, frees,
-                         inbox,   queue,  ownership, writer,    discarder};
-
-  PinKeeper pins{session, geometry, allocator, directory, maps, ownership};
-
-  std::function<bool()> read_only = [] { return false; };
-  std::map<VolumeId, InPlace> restricted;
-  bool restoring = false;  // the previous process's reservations are unknown: release no arena
-  bool continues_epoch = false;
-  Time growth_seen_by{};  // unless this host has not rescanned the device
-  std::optional<rt::Group> group, watcher;
-  WatchThrottle throttle;
-  Revision delivered;            // by the watch
-  std::optional<Time> watch_at;  // the end of its pause
-  // One watch covers freed/, gave/ and give/, so their events arrive in commit order.
-  meta::RecoveringWatch watch{
-      session.kv(), session.keys().space_news(), session.keys().space_news_end(),
-      [this](const meta::WatchBatch& batch) { dispatch(batch); }, [this] { wakeup.signal(); }};
-};
 
 void Space::Impl::background() {
   constexpr Nanos kTick = 1s, kWatchRetry = 100ms;
@@ -96,7 +28,8 @@ void Space::Impl::background() {
     frees.rename_held_keys();
     merge_freed();
     if (!restoring) releaser.release_damaged();
-    if (!restoring) releaser.serve_request();
+    // A rejoin may need a lock whose holder waits for this node's free blocks.
+    if (!restoring || !continues_epoch) releaser.serve_request();
     ownership.claim_unmerged();
     ownership.claim_to_watermark();
     runs.supply();
@@ -189,10 +122,14 @@ void Space::set_discard(std::function<Result<void>(DeviceRange)> discard,
   impl_->discarder.enable(std::move(discard), unit_blocks);
 }
 
-void Space::continue_epoch(std::uint64_t generation, bool rejoins) {
+void Space::continue_epoch(std::uint64_t generation) {
   impl_->frees.set_generation(generation);
-  impl_->restoring = generation != 0 || rejoins;
-  impl_->continues_epoch = generation != 0;
+  impl_->restoring = impl_->continues_epoch = generation != 0;
+}
+
+void Space::begin_rejoin(std::uint64_t needed_blocks) {
+  impl_->restoring = true;
+  impl_->releaser.hold_back(needed_blocks);
 }
 
 Result<void> Space::start(std::span<const Epoch> proven_dead) {
@@ -213,6 +150,7 @@ Result<void> Space::start(std::span<const Epoch> proven_dead) {
 
 void Space::restored() {
   impl_->restoring = false;
+  impl_->releaser.hold_back(0);
   impl_->wakeup.signal();
 }
 

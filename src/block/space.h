@@ -51,9 +51,12 @@ class Space {
   // `proven_dead`): epochs whose device writes are proven to have ended. Blocks.
   Result<void> start(std::span<const Epoch> proven_dead);
   // Before start(), where a predecessor of this process has gone on with the epoch so many times.
-  // `rejoins`: the data of a fenced epoch is to be restored.
-  void continue_epoch(std::uint64_t generation, bool rejoins = false);
-  // Its data is back in memory, with what is reserved for it. Until then no arena is given away.
+  // Until restored(), no arena is given away.
+  void continue_epoch(std::uint64_t generation);
+  // Instead, if the changes of a fenced epoch are to be repeated. Until restored(), other nodes get
+  // only the free blocks beyond those that the changes need.
+  void begin_rejoin(std::uint64_t needed_blocks);
+  // The data is back in memory, with what is reserved for it.
   void restored();
   // Before start(). is_current: false only when that epoch of a node is certainly over. Null: none
   // ever is.

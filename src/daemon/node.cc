@@ -251,7 +251,8 @@ struct Node::Impl {
     here.device_blocks = std::min(super.device_blocks, device_blocks);
     space = std::make_unique<block::Space>(paced_kv, keys, *guard, *stream, here);
     space->resize(super.device_blocks, device_blocks);
-    space->continue_epoch(generation, /*rejoins=*/static_cast<bool>(config.ended));
+    space->continue_epoch(generation);
+    if (config.ended) space->begin_rejoin(config.ended->needed_blocks());
     space->set_nodes(
         [this](const NodeName& node, Epoch epoch) { return membership->is_current(node, epoch); });
     space->set_members([this] { return membership->members(); });

@@ -64,13 +64,13 @@ bool ArenaReleaser::serve(std::uint64_t amount) {
   if (amount == SpaceRequest::kCommitFrees) return !writer_.will_free();
   if (amount & SpaceRequest::kArenaFlag)
     return serve_arena(ArenaNo{static_cast<std::uint32_t>(amount)});
-  release_all_inherited();
+  if (can_spare_inherited()) release_all_inherited();
   return serve_blocks(amount);
 }
 
 bool ArenaReleaser::can_spare(const OwnedArena& arena) const {
   return !arena.closed() && arena.claimed_at + kMinHoldTime <= rt::now() &&
-         allocator_.has_spare(arena.map.free_blocks());
+         allocator_.has_spare(arena.map.free_blocks() + held_back_);
 }
 
 void ArenaReleaser::close_least_needed(std::uint64_t blocks) {
@@ -119,7 +119,7 @@ bool ArenaReleaser::serve_blocks(std::uint64_t blocks) {
 }
 
 bool ArenaReleaser::serve_arena(ArenaNo n) {
-  ownership_.release_inherited(n);
+  if (can_spare_inherited()) ownership_.release_inherited(n);
   const OwnedArena* arena = allocator_.find(n);
   if (!arena) return true;
   if (can_spare(*arena)) allocator_.close(n);

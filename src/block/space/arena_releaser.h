@@ -30,6 +30,8 @@ class ArenaReleaser {
         discarder_(discarder) {}
 
   bool handing_over() const;  // see Space
+  // Requests leave so many spare blocks here.
+  void hold_back(std::uint64_t blocks) { held_back_ = blocks; }
 
   // These functions take the ownership lock.
   // Works on the request at the head of the queue, and replies when no more can be done for it.
@@ -46,6 +48,7 @@ class ArenaReleaser {
  private:
   bool drain(const OwnedArena& arena);
   bool can_spare(const OwnedArena& arena) const;
+  bool can_spare_inherited() const { return held_back_ == 0 || allocator_.has_spare(held_back_); }
   std::uint64_t closed_free_blocks() const;
   void close_least_needed(std::uint64_t blocks);
   void release_all_inherited();
@@ -69,7 +72,7 @@ class ArenaReleaser {
   SpaceRequest serving_, replied_;
   ArenaNo idle_cursor_;
   Time serving_since_{}, next_inherited_release_{};
-  std::uint64_t served_blocks_ = 0;
+  std::uint64_t served_blocks_ = 0, held_back_ = 0;
 };
 
 }  // namespace etcfs::block

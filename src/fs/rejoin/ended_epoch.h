@@ -40,6 +40,17 @@ struct EndedEpoch {
   // The locks under which they may have been made. Empty if the changes must not be repeated.
   std::optional<std::vector<ReleasedLocks>> released;
 
+  // At most so many, to repeat the writes.
+  std::uint64_t needed_blocks() const {
+    std::uint64_t blocks = 0;
+    for (const UncommittedWrite& write : writes) {
+      for (const LegacySegment& segment : write.file.segments) blocks += segment.blocks;
+      if (write.allocation && write.allocation->what != Allocation::What::kPunch)
+        blocks += blocks_of(write.allocation->length) + 1;
+    }
+    return blocks;
+  }
+
   std::string path_of(Ino ino) const {
     const auto place = places.find(ino);
     return place != places.end() ? place->second.path : unknown_path(ino);
