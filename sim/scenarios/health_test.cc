@@ -60,6 +60,8 @@ TEST(Health, NodeWithABadLinkIsFencedWithinThreeTtls) {
       while (!was_ever_fenced(a) && rt::now() < start + 20s) rt::sleep_for(1ms);
       EXPECT_LE(rt::now() - start, 9s);
       EXPECT_EQ(reported_trouble(c, "a"), link.second);
+      rt::sleep_for(10s);
+      EXPECT_EQ(a.rejoins(), 0U);  // it would stall the others again
       a.kv().set_options({});
       a.await_rejoin(1);
       EXPECT_EQ(b.readlink("large").size(), 3000U);

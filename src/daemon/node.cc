@@ -211,7 +211,8 @@ struct Node::Impl {
       ETCFS_CHECK(device.read(0, first.span()));
     }
     if (config.ended) link.probe();
-    if (link.symptom()) return Reason::kUnavailable;  // it would only take locks and stall again
+    // It would only take locks and stall again.
+    if (link.symptom() || (config.ended && !link.probe_watch())) return Reason::kUnavailable;
     config.membership.etcd = &link;
     config.membership.device = &device;
     config.membership.peer_channel = has_peer_channel();

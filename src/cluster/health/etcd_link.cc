@@ -78,4 +78,22 @@ void EtcdLink::probe() {
   }
 }
 
+bool EtcdLink::probe_watch() {
+  constexpr Nanos kPollInterval = 2ms, kCatchUpTime = 100ms;  // see Kv::watch()
+  const Nanos patience = longest_round_trip(ttl_);
+  const std::string heartbeats = keys_.all("beat");
+  const auto stored =
+      ForwardingKv::range({heartbeats, meta::prefix_end(heartbeats)}, {}, rt::now() + patience);
+  if (!stored || stored->kvs.empty()) return stored.has_value();
+  const auto newest = std::ranges::max_element(stored->kvs, {}, &meta::KeyValue::mod_revision);
+  bool delivered = false;
+  const auto running = watch(
+      newest->key, newest->key + '\0', newest->mod_revision,
+      [&delivered](const meta::WatchBatch&) { delivered = true; },
+      [&delivered] { delivered = true; }, rt::now() + patience);
+  const Time deadline = rt::now() + patience + kCatchUpTime;
+  while (running && !delivered && rt::now() < deadline) rt::sleep_for(kPollInterval);
+  return delivered;
+}
+
 }  // namespace etcfs::cluster

@@ -25,6 +25,8 @@ class EtcdLink final : public meta::ForwardingKv, public HealthSensor {
   Symptom symptom() const override { return symptom_; }
   bool needs_probe() const override;
   void probe() override;
+  // Whether a new watch delivers the newest heartbeat. True if there is none. Blocks.
+  bool probe_watch();
 
  private:
   class Pending;
