@@ -2,6 +2,8 @@
 // next mount, which also invalidates the backups that depend on the snapshot.
 #include <fmt/format.h>
 
+#include <algorithm>
+
 #include "check/check.h"
 #include "check/repair/draft.h"
 #include "volume/pins.h"
