@@ -8,7 +8,7 @@ import time
 from state import NODES, now
 
 FENCE = re.compile(r"(?:fenced a silent node|this node was fenced|joined again).* node=node-(\w+)")
-BROKEN = re.compile(r"has died.*signal=(?!9\b)|damaged")
+BROKEN = re.compile(r"has died.*signal=(?!9\b)|damaged(?!=0 cause=no space)")  # a full device has one manifest
 AFTER_FENCE = re.compile(r"was fenced|lost (its )?advisory lock|advisory lock was lost")
 REFUSED_STORE = re.compile(r"mapped pages failed.*reason=k(NoSpace|Quota)")
 COUNTED = {"fences": " fenced a silent node", "lost files": " lost changes ino=",

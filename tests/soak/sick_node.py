@@ -4,7 +4,7 @@ import contextlib
 import time
 
 from cluster import LONGEST_REQUEST_S, TTL_S
-from state import NODES, now
+from state import FOREVER, NODES, now
 from testbed import netbed, poll
 
 WEIGHTS = {"lag": 1, "delay": 2, "mtu": 2, "slow": 1, "outage": 2, "device": 2, "log": 1}
@@ -30,12 +30,12 @@ class SickNode:
             time.sleep(pick.uniform(0.5, 1.5) * LONGEST_REQUEST_S)
 
     def outage(self, pick, node):
-        with self._endured(node, self.bed.paths[node].held_at(pick.choice(["fail", "hang"]))):
+        with self._endured(node, self._without_path(node, pick.choice(["fail", "hang"]))):
             time.sleep(pick.uniform(0.1, 0.7) * LONGEST_REQUEST_S)
 
     def log(self, pick, node):
         with self._endured(node, self.bed.piped_logs[node].blocked()):
-            with self.bed.paths[node].held_at("fail"):  # gives it something to log
+            with self._without_path(node, "fail"):  # gives it something to log
                 time.sleep(TTL_S)
             time.sleep(2 * TTL_S)
 
@@ -64,6 +64,15 @@ class SickNode:
 
     def _delayed(self, pick, node, seconds):
         return self.bed.delays[node].held_at(pick.choice([f"{seconds} 0", f"0 {seconds}"]))
+
+    @contextlib.contextmanager
+    def _without_path(self, node, mode):
+        self.state.nodes[node].path_until = FOREVER
+        try:
+            with self.bed.paths[node].held_at(mode):
+                yield
+        finally:
+            self.state.nodes[node].path_until = now()
 
     @contextlib.contextmanager
     def _endured(self, node, fault):

@@ -35,6 +35,7 @@ class NodeState(ctypes.Structure):
     _fields_ = [("fault_until", ctypes.c_double),  # the end of the last fault that could cost the node its epoch
                 ("fence_until", ctypes.c_double),  # the same for the last fence that a log has shown
                 ("killed_until", ctypes.c_double),  # the last SIGKILL of its serving process
+                ("path_until", ctypes.c_double),  # the end of the last outage of its path to the device
                 ("loss_accepted", ctypes.c_double),  # the last `etcfsctl accept-loss`
                 ("unmounted", ctypes.c_bool)]  # or about to be
 
@@ -53,7 +54,7 @@ class RunState(ctypes.Structure):
 class State:
     def __init__(self, bed, logs, seed, pause_s):
         self.bed, self.logs, self.seed, self.pause_s = bed, logs, seed, pause_s
-        self.nodes = {node: multiprocessing.RawValue(NodeState, 0, 0, 0, now()) for node in NODES}
+        self.nodes = {node: multiprocessing.RawValue(NodeState, 0, 0, 0, 0, now()) for node in NODES}
         self.run = multiprocessing.RawValue(RunState)
 
     def path(self, node, *names):

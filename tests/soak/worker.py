@@ -157,6 +157,8 @@ class Worker:
             return True
         if error.errno in (errno.EIO, errno.EFAULT) and node.killed_until > stamp.time:
             return True  # the limit for large writes and page faults in docs/architecture/successor.md
+        if error.errno == errno.ENXIO and node.path_until > stamp.time:
+            return True  # etcfsctl reads the device itself, and does not repeat a failed request
         if not self.state.certain(stamp):
             return True
         if error.errno == errno.EIO and reporter:
