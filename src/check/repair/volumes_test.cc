@@ -307,6 +307,7 @@ TEST_F(RepairVolumes, ACopyHidesNoFilesAndKeepsItsInodeNumbers) {
 }
 
 TEST_F(RepairVolumes, ASentSnapshotKeepsANameThatReplicationFinds) {
+  make_copy(kVolume);  // enables the feature
   change_snapshot([](meta::Snapshot& snapshot) {
     snapshot.name = "replica-1";  // its key has another name
     snapshot.replica = {.link = 1, .id = 1, .state = meta::ReplicaState::kSent};
