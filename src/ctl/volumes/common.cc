@@ -76,6 +76,16 @@ const char* next_step(const meta::ControlRequest& request) {
   return "check with etcfsctl volume list";
 }
 
+Option size_option(const char* name, const std::string& help, Limits& limits,
+                   std::optional<std::uint64_t>& blocks) {
+  return {name, "SIZE", help, [name, &limits, &blocks](const std::string& text) {
+            const std::uint64_t bytes = input::parse_count(text).value_or(0);
+            limits.lacks_unit = bytes > 0 && bytes < kMiB && bytes % kBlockBytes != 0 ? name : "";
+            return limit_setter(blocks, input::parse_size, kBlockBytes,
+                                "an absolute size such as 10G")(text);
+          }};
+}
+
 }  // namespace
 
 int fail(std::ostream& err, std::string_view message) {
@@ -200,13 +210,8 @@ std::vector<Option> limit_options(Limits& limits, const std::string& default_tex
     limits.max_metadata = meta::kAutomaticLimit;
     return {};
   };
-  const auto set_size = [&limits](const std::string& text) {
-    const std::uint64_t bytes = input::parse_count(text).value_or(0);
-    limits.size_lacks_unit = bytes > 0 && bytes < kMiB && bytes % kBlockBytes != 0;
-    return limit_setter(limits.max_blocks, input::parse_size, kBlockBytes,
-                        "an absolute size such as 10G")(text);
-  };
-  return {{"--size", "SIZE", "Limit of the file data, such as 10G or 1.5T" + end, set_size},
+  return {size_option("--size", "Limit of the file data, such as 10G or 1.5T" + end, limits,
+                      limits.max_blocks),
           {"--inodes", "N", "Limit of the number of files and directories" + end,
            limit_setter(limits.max_inodes, parse_typed_count, 1, "an absolute count")},
           {"--metadata", "SIZE",
@@ -221,10 +226,9 @@ std::vector<Option> copy_options(Limits& limits) {
            "A copy keeps so many received snapshots whatever its sender says, or 'none' (default: "
            "unchanged)",
            limit_setter(limits.min_keep, parse_typed_count, 1, "an absolute count")},
-          {"--receive-limit", "SIZE",
-           "A copy refuses a volume with more file data, or 'none' (default: unchanged)",
-           limit_setter(limits.receive_blocks, input::parse_size, kBlockBytes,
-                        "an absolute size such as 10G")}};
+          size_option("--receive-limit",
+                      "A copy refuses a volume with more file data, or 'none' (default: unchanged)",
+                      limits, limits.receive_blocks)};
 }
 
 Option overwrite_option(Limits& limits, const std::string& default_text) {
@@ -261,9 +265,9 @@ std::uint64_t cluster_bytes(const meta::VolumeInfo& volume) {
 }
 
 void warn_about_units(std::ostream& err, const Limits& limits) {
-  if (limits.size_lacks_unit)
-    err << "etcfsctl: warning: --size has no unit, so it counts bytes; write 500M or 500G, for "
-           "example\n";
+  if (!limits.lacks_unit.empty())
+    err << "etcfsctl: warning: " << limits.lacks_unit
+        << " has no unit, so it counts bytes; write 500M or 500G, for example\n";
 }
 
 void warn_about_limits(std::ostream& err, const Limits& limits, const meta::VolumeInfo& volume) {

@@ -82,7 +82,7 @@ struct Limits {
   std::optional<meta::Overwrite> overwrite;
   std::uint32_t cluster_blocks = 0;
   std::optional<std::uint64_t> min_keep, receive_blocks;  // see meta::CopySettings
-  bool size_lacks_unit = false;  // and is so small that this looks like a slip
+  std::string lacks_unit;  // the option, if its size is so small that this looks like a slip
 };
 Option cluster_option(Limits& limits, const std::string& default_text = "256K");
 Option overwrite_option(Limits& limits, const std::string& default_text = "as set by mkfs");

@@ -198,6 +198,7 @@ class VolumeCommand {
     if (reply.error != 0) return kFailed;
     const meta::VolumeInfo& volume = reply.volumes.at(0);
     const std::string where = path_of(found->mountpoint, volume);
+    warn_about_units(err_, arguments_.limits);
     if (Json json; common_.json)
       out_ << describe(json.begin_object(), where, volume).end().text();
     else
