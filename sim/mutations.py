@@ -652,7 +652,7 @@ add_directed([
 ], "volume_scenario_test ReplicationProtocol")
 add_directed([
     ("rejoin: the node serves no request for space", "src/block/space.cc",
-     "if (!restoring || !continues_epoch)", "if (!restoring)", "ARejoiningNodeKeepsOnly"),
+     "if (!resuming())", "if (!restoring)", "ARejoiningNodeKeepsOnly"),
     ("rejoin: the node gives away the space of its changes", "src/block/space.cc",
      "releaser.hold_back(needed_blocks)", "releaser.hold_back(0 * needed_blocks)", "ARejoiningNodeKeepsOnly"),
 ], "scenario_test Rejoin")

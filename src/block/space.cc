@@ -29,7 +29,7 @@ void Space::Impl::background() {
     merge_freed();
     if (!restoring) releaser.release_damaged();
     // A rejoin may need a lock whose holder waits for this node's free blocks.
-    if (!restoring || !continues_epoch) releaser.serve_request();
+    if (!resuming()) releaser.serve_request();
     ownership.claim_unmerged();
     ownership.claim_to_watermark();
     runs.supply();
@@ -355,7 +355,7 @@ Space::InPlace Space::in_place() const {
   return strictest;
 }
 bool Space::restoring() const { return impl_->restoring; }
-bool Space::resuming() const { return impl_->restoring && impl_->continues_epoch; }
+bool Space::resuming() const { return impl_->resuming(); }
 
 bool Space::snapshot_protects(DeviceRange& range, bool buffered, VolumeId volume) const {
   const Impl& s = *impl_;

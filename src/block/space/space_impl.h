@@ -63,6 +63,7 @@ struct Space::Impl {
   std::map<VolumeId, InPlace> restricted;
   bool restoring = false;  // see restored()
   bool continues_epoch = false;
+  bool resuming() const { return restoring && continues_epoch; }
   Time growth_seen_by{};  // unless this host has not rescanned the device
   std::optional<rt::Group> group, watcher;
   WatchThrottle throttle;
