@@ -3,6 +3,7 @@
 #include <fmt/format.h>
 
 #include <algorithm>
+#include <set>
 
 #include "base/text.h"
 #include "volume/replicas.h"
@@ -35,20 +36,21 @@ Snapshots expired_carried(const Snapshots& of_copy, const meta::replication::Nam
                           meta::Schedule schedule) {
   volume::ScheduledSnapshots scheduled;
   for (const meta::SnapshotInfo& snapshot : of_copy)
-    if (snapshot.record.is_carried_from_schedule())
-      scheduled[snapshot.id] = snapshot.record.scheduled_hour;
-  const auto ids = volume::expired_snapshots(schedule, scheduled, /*any_carried=*/true);
+    if (snapshot.record.carried) volume::add_if_scheduled(scheduled, snapshot.id, snapshot.record);
+  const auto oldest_first = volume::expired_snapshots(schedule, scheduled);
+  const std::set ids(oldest_first.begin(), oldest_first.end());
+  const auto at_source = of_source.names();
   Snapshots expired;
   for (const meta::SnapshotInfo& snapshot : of_copy)
-    if (std::ranges::count(ids, snapshot.id) > 0 && snapshot.record.holds.empty() &&
-        !of_source.contains(snapshot.record.name))
+    if (ids.contains(snapshot.id) && snapshot.record.holds.empty() &&
+        !at_source.contains(snapshot.record.name))
       expired.push_back(snapshot);
   return expired;
 }
 
 meta::replication::Names missing_snapshots(const Snapshots& of_copy,
                                            const meta::replication::Names& of_source,
-                                           const meta::CopySettings& settings,
+                                           const meta::Volume& copy,
                                            std::vector<std::string>& warnings) {
   std::map<std::string_view, const meta::Snapshot*> present;
   for (const meta::SnapshotInfo& snapshot : of_copy)
@@ -64,7 +66,7 @@ meta::replication::Names missing_snapshots(const Snapshots& of_copy,
     if (const auto found = present.find(entry.name); found != present.end()) {
       if (found->second->created != entry.created)
         refuse(entry.name, "it has another one of that name; remove that to get this one");
-    } else if (const auto fits = volume::check_receive_limit(settings, entry.used_blocks); !fits) {
+    } else if (const auto fits = volume::check_receive_limit(copy, entry.used_blocks); !fits) {
       refuse(entry.name, fits.message());
     } else {
       missing.entries.push_back(entry);

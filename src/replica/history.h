@@ -22,7 +22,7 @@ Snapshots expired_carried(const Snapshots& of_copy, const meta::replication::Nam
 // cannot take.
 meta::replication::Names missing_snapshots(const Snapshots& of_copy,
                                            const meta::replication::Names& of_source,
-                                           const meta::CopySettings& settings,
+                                           const meta::Volume& copy,
                                            std::vector<std::string>& warnings);
 
 }  // namespace etcfs::replica

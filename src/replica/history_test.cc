@@ -24,7 +24,7 @@ TEST(CarriedSnapshots, OneThatTheCopyCannotTakeStopsNoOther) {
   std::vector<std::string> warnings;
   const auto missing = missing_snapshots(
       copy, {.entries = {{"same", 10}, {"reused", 21}, {"large", 30, 6}, {"new", 40, 5}}},
-      {.max_blocks = 5}, warnings);
+      {.replica = {.copy_of = 1}, .copy = {.max_blocks = 5}}, warnings);
   ASSERT_EQ(missing.entries.size(), 1U);
   EXPECT_EQ(missing.entries[0].name, "new");
   EXPECT_EQ(warnings.size(), 2U);

@@ -49,12 +49,17 @@ Result<void> Receiver::run(const Frame& first) {
   }
 }
 
+Result<Place> Receiver::open_site() {
+  ETCFS_TRY(const Place place, locate_(options_.destination));
+  ETCFS_CHECK(place.mount->check_shared_locks());
+  site_.emplace(place.mount);
+  return place;
+}
+
 // Describes a run that has changes to send.
 Result<void> Receiver::preview() {
   const std::string& path = options_.destination;
-  ETCFS_TRY(const Place place, locate_(path));
-  ETCFS_CHECK(place.mount->check_shared_locks());
-  site_.emplace(place.mount);
+  ETCFS_TRY(const Place place, open_site());
   ETCFS_TRY(const auto found, find(place).context(path));
   ETCFS_CHECK(site_->select(found.value_or(meta::VolumeInfo())));
   ETCFS_CHECK(channel_.write(FrameKind::kLocked, found ? site_->address() : ""));
@@ -62,11 +67,8 @@ Result<void> Receiver::preview() {
   wire::Done done;
   admitted_.link = 1;  // of a new copy
   if (found) {
-    if (site_->address() == source_.source) return invalid(path + " is the volume itself");
-    ETCFS_TRY(admitted_, admit(options_, source_, found->record, site_->snapshots()).context(path));
-    if (found->record.replica.copy_of != 0)
-      ETCFS_CHECK(volume::check_receive_limit(found->record.copy, source_.used_blocks));
-    choose_keep();
+    ETCFS_CHECK(plan_run());
+    ETCFS_CHECK(volume::check_receive_limit(found->record, source_.used_blocks));
     dropped_ = site_->preview_drop(beyond(kept_count() - 1, {}));
     if (!options_.discard && found->record.replica.copy_of == 0) done.kept = "before-reversal-…";
     if (!options_.discard && admitted_.replaces) done.kept = replaced_name();
@@ -81,9 +83,7 @@ Result<void> Receiver::preview() {
 
 Result<void> Receiver::lock_destination() {
   const std::string& path = options_.destination;
-  ETCFS_TRY(const Place place, locate_(path));
-  ETCFS_CHECK(place.mount->check_shared_locks());
-  site_.emplace(place.mount);
+  ETCFS_TRY(const Place place, open_site());
   ETCFS_TRY(meta::VolumeInfo volume, find_or_create(place).context(path));
   discard_abandoned();
   staging_.emplace(*place.mount, volume.record.lineage_of(volume.id));
@@ -105,25 +105,26 @@ Result<meta::VolumeInfo> Receiver::current_volume() {
   return now.volumes[0];
 }
 
-void Receiver::choose_keep() {
-  const auto asked =
-      options_.keep_given ? std::optional(static_cast<std::uint32_t>(options_.keep)) : std::nullopt;
-  keep_ = volume::sender_keep(site_->volume().record.copy, asked, received_count());
-}
-
-Result<void> Receiver::admit_source() {
+Result<void> Receiver::plan_run() {
   const std::string& path = options_.destination;
   if (site_->address() == source_.source) return invalid(path + " is the volume itself");
   const meta::Volume& volume = site_->volume().record;
+  ETCFS_TRY(admitted_, admit(options_, source_, volume, site_->snapshots()).context(path));
+  const auto asked =
+      options_.keep_given ? std::optional(static_cast<std::uint32_t>(options_.keep)) : std::nullopt;
+  keep_ = volume::sender_keep(volume.copy, asked, received_count());
+  return {};
+}
+
+Result<void> Receiver::admit_source() {
+  const meta::Volume& volume = site_->volume().record;
   const StagingFile::Checkpoint& saved = staging_->checkpoint();
-  const Result<Admission> admitted = admit(options_, source_, volume, site_->snapshots());
+  const Result<void> admitted = plan_run();
   // A promotion that was interrupted has left this behind.
   if (!admitted && volume.replica.copy_of == 0 && source_.generation < volume.replica.generation &&
       std::ranges::count(source_.snapshots, saved.snapshot) > 0)
     (void)staging_->clear();
-  if (!admitted) return admitted.failure().context(path);
-  admitted_ = *admitted;
-  choose_keep();
+  ETCFS_CHECK(admitted);
   ETCFS_CHECK(store_keep());
   // An interrupted run or a higher --keep may have left snapshots whose space this run needs.
   ETCFS_CHECK(prune(source_.snapshots));
@@ -234,17 +235,13 @@ Result<void> Receiver::compare_names(std::string_view frame, bool dry_run) {
   }
   const meta::Schedule schedule =
       dry_run ? schedule_after(copy.record, names.schedule) : copy.record.schedule;
-  for (const meta::SnapshotInfo& expired : expired_carried(present, names, schedule)) {
-    const auto removed =
-        dry_run
-            ? meta::ControlReply()
-            : site_->call({.operation = ControlOperation::kRemoveSnapshot, .snapshot = expired.id});
-    removed ? dropped_.names.push_back(expired.record.name)
-            : dropped_.warnings.push_back(removed.message());
-  }
+  for (const meta::SnapshotInfo& expired : expired_carried(present, names, schedule))
+    if (dry_run)
+      dropped_.names.push_back(expired.record.name);
+    else
+      ETCFS_CHECK(site_->remove(expired, dropped_));
   present.insert(present.end(), site_->snapshots().begin(), site_->snapshots().end());
-  const wire::Names missing =
-      missing_snapshots(present, names, copy.record.copy, dropped_.warnings);
+  const wire::Names missing = missing_snapshots(present, names, copy.record, dropped_.warnings);
   ETCFS_CHECK(channel_.write(FrameKind::kNames, wire::encode(missing)));
   return report({});
 }
@@ -257,12 +254,15 @@ Result<void> Receiver::finish(std::string_view frame) {
     return channel_.unexpected(FrameKind::kFinish);
   ETCFS_CHECK(current_volume());  // a transfer would have noticed a promotion
   if (staging_->checkpoint().offset != 0) ETCFS_CHECK(staging_->clear());
-  if (finish.unchanged_at != 0) ETCFS_CHECK(site_->renew(*shown, finish.unchanged_at));
+  const std::uint64_t needed = meta::etcd_bytes_of_clone(shown->record);
+  if (finish.unchanged_at != 0) {
+    ETCFS_CHECK(site_->renew(*shown, finish.unchanged_at));
+    ETCFS_CHECK(prune());  // admit_source() has spared what the source has removed since
+  }
   wire::Done done{.warnings = apply_settings(*site_, finish.settings)};
   if (options_.keep_given && options_.keep < volume.copy.min_keep)
     done.warnings.push_back(
         fmt::format("the copy keeps {} snapshots, as its --min-keep says", volume.copy.min_keep));
-  const std::uint64_t needed = meta::etcd_bytes_of_clone(shown->record);
   if (const std::uint64_t room = site_->etcd_room().value_or(needed); needed > room)
     done.warnings.push_back(
         fmt::format("the copy cannot be promoted: its files need {} in etcd, which has room for "
@@ -279,9 +279,9 @@ Result<void> Receiver::report(wire::Done done) {
 }
 
 Result<std::optional<wire::Commit>> Receiver::store_stream(const wire::Begin& begin) {
-  if (const meta::Volume& volume = site_->volume().record; volume.replica.copy_of != 0)
-    if (const auto fits = volume::check_receive_limit(volume.copy, begin.used_blocks); !fits)
-      return Err(Reason::kNoSpace, fits.message());
+  if (const auto fits = volume::check_receive_limit(site_->volume().record, begin.used_blocks);
+      !fits)
+    return Err(Reason::kNoSpace, fits.message());
   ETCFS_CHECK(staging_->begin({begin.id, admitted_.base, begin.offset}));
   Result<Frame> frame = channel_.read();
   for (; frame; frame = channel_.read())

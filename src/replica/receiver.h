@@ -15,6 +15,7 @@ class Receiver {
   Result<void> run(const Frame& first);
 
  private:
+  Result<Place> open_site();
   Result<void> preview();
   Result<void> lock_destination();
   Result<meta::VolumeInfo> current_volume();
@@ -22,7 +23,7 @@ class Receiver {
   Result<std::vector<std::uint64_t>> ended_links();
   Result<std::optional<meta::VolumeInfo>> find(const Place& place);
   Result<meta::VolumeInfo> find_or_create(const Place& place);
-  void choose_keep();
+  Result<void> plan_run();  // sets admitted_ and keep_, and changes nothing at the site
   void discard_abandoned();
   Result<void> transfer(const meta::replication::Begin& begin);
   Result<void> carry(const meta::replication::Begin& begin);

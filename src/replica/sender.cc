@@ -89,7 +89,8 @@ Result<SendReport> Sender::run(const wire::Open& open, bool with_snapshots) {
   if (unchanged) {
     finish.unchanged_at = snapshot.record.replica->taken;
     report_.snapshot = base_->record.name;
-    ETCFS_CHECK(drop([&](const meta::SnapshotInfo& other) { return other.id == snapshot.id; }));
+    // The run that sent the base may have ended before it removed the older ones.
+    ETCFS_CHECK(drop_all_but(*base_->record.replica));
   } else {
     ETCFS_CHECK(transfer(snapshot, 0));
   }
@@ -227,7 +228,7 @@ Result<void> Sender::transfer(const meta::SnapshotInfo& snapshot, std::uint64_t 
   report_.snapshot = snapshot.record.name;
   report_.changed_inodes += stream->changed_inodes;
   ETCFS_CHECK(confirm(snapshot));
-  return drop_older(snapshot);
+  return drop_all_but(mark);
 }
 
 // The receiver also removes the carried snapshots that have expired.
@@ -244,7 +245,8 @@ Result<Snapshots> Sender::wanted_snapshots() {
   ETCFS_CHECK(channel_.write(FrameKind::kNames, wire::encode(names)));
   ETCFS_TRY(const wire::Names missing, channel_.expect(FrameKind::kNames, wire::decode_names));
   ETCFS_CHECK(await_done());
-  std::erase_if(own, [&missing](const auto& one) { return !missing.contains(one.record.name); });
+  const auto wanted = missing.names();
+  std::erase_if(own, [&wanted](const auto& one) { return !wanted.contains(one.record.name); });
   return own;
 }
 
@@ -310,8 +312,8 @@ void Sender::note_removed_here(std::uint64_t link) {
       report_.removed_here.push_back(record.name);
 }
 
-Result<void> Sender::drop_older(const meta::SnapshotInfo& sent) {
-  const std::uint64_t link = sent.record.replica->link;
+Result<void> Sender::drop_all_but(const meta::ReplicaMark& sent) {
+  const std::uint64_t link = sent.link;
   const bool keeps = keeps_history(link);
   note_removed_here(link);
   for (const meta::SnapshotInfo& other : site_.snapshots())
@@ -319,7 +321,7 @@ Result<void> Sender::drop_older(const meta::SnapshotInfo& sent) {
         other.record.holds.contains(meta::kReplicationHold))
       ETCFS_CHECK(site_.release(other));
   return drop([&](const meta::SnapshotInfo& other) {
-    return other.record.replica->link == link && other.id != sent.id &&
+    return other.record.replica->link == link && other.record.replica->id != sent.id &&
            !(keeps && other.record.is_received());
   });
 }

@@ -50,7 +50,7 @@ class Sender {
   Result<void> await_done();
   bool keeps_history(std::uint64_t link) const;
   void note_removed_here(std::uint64_t link);
-  Result<void> drop_older(const meta::SnapshotInfo& sent);
+  Result<void> drop_all_but(const meta::ReplicaMark& sent);
   Result<void> confirm(const meta::SnapshotInfo& snapshot);
   Result<void> drop(const Site::Unwanted& unwanted);
 

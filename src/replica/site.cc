@@ -100,6 +100,18 @@ Result<void> Site::release(const meta::SnapshotInfo& snapshot) {
   return released || released.error() == Reason::kNotFound ? Result<void>() : released.failure();
 }
 
+Result<void> Site::remove(const meta::SnapshotInfo& snapshot, Dropped& dropped) {
+  const auto removed =
+      call({.operation = meta::ControlOperation::kRemoveSnapshot, .snapshot = snapshot.id});
+  if (removed || removed.error() == Reason::kNotFound)
+    dropped.names.push_back(snapshot.record.name);
+  else if (removed.error() == Reason::kHeld)
+    dropped.warnings.push_back(removed.message());
+  else
+    return removed.failure();
+  return {};
+}
+
 Dropped Site::preview_drop(const Unwanted& unwanted) const {
   Dropped dropped;
   for (const meta::SnapshotInfo& snapshot : snapshots_) {
@@ -120,14 +132,7 @@ Result<void> Site::drop(const Unwanted& unwanted, Dropped& dropped) {
       continue;
     }
     ETCFS_CHECK(release(*snapshot));
-    const auto removed =
-        call({.operation = meta::ControlOperation::kRemoveSnapshot, .snapshot = snapshot->id});
-    if (!removed && removed.error() == Reason::kHeld)
-      dropped.warnings.push_back(removed.message());
-    else if (!removed && removed.error() != Reason::kNotFound)
-      return removed.failure();
-    else
-      dropped.names.push_back(snapshot->record.name);
+    ETCFS_CHECK(remove(*snapshot, dropped));
     snapshot = snapshots_.erase(snapshot);
   }
   return {};

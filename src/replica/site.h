@@ -49,6 +49,8 @@ class Site {
   // Records that the source still had the snapshot's files at this time.
   Result<void> renew(const meta::SnapshotInfo& snapshot, std::int64_t taken);
   Result<void> release(const meta::SnapshotInfo& snapshot);  // the hold of replication
+  // Leaves snapshots() as it is.
+  Result<void> remove(const meta::SnapshotInfo& snapshot, Dropped& dropped);
   // Removes the snapshots that `unwanted` accepts, which sees the newest first.
   using Unwanted = std::function<bool(const meta::SnapshotInfo&)>;
   Result<void> drop(const Unwanted& unwanted, Dropped& dropped);

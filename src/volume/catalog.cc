@@ -160,10 +160,12 @@ Result<VolumeId> Catalog::volume_named(Ino parent, std::string_view name, Revisi
 }
 
 Result<std::vector<SnapshotId>> Catalog::live_snapshots(VolumeId lineage, std::string_view name,
-                                                        Revision at) const {
+                                                        Revision at, NameMatch match) const {
   std::vector<SnapshotId> ids;
   const auto take = [&](const VolumeKey& key, const KeyValue& stored) -> Result<void> {
-    if (!name.empty() && key.name != name) return {};
+    if (!name.empty() &&
+        (match == NameMatch::kWhole ? key.name != name : !key.name.starts_with(name)))
+      return {};
     ETCFS_TRY(const std::uint64_t id, meta::decode_number(stored.value));
     ids.push_back(SnapshotId{id});
     return {};

@@ -66,9 +66,11 @@ class Catalog {
 
   Result<std::map<VolumeId, meta::Volume>> volumes(Revision at = {}) const;
   Result<std::map<SnapshotId, meta::Snapshot>> snapshots(Revision at = {}) const;
+  enum class NameMatch { kWhole, kPrefix };
   // The snapshots that are not removed. A `lineage` other than 0 and a `name` restrict the result.
   Result<std::vector<SnapshotId>> live_snapshots(VolumeId lineage, std::string_view name = {},
-                                                 Revision at = {}) const;
+                                                 Revision at = {},
+                                                 NameMatch match = NameMatch::kWhole) const;
   Result<bool> is_being_reclaimed(VolumeId id, Revision at = {}) const;
   Result<std::vector<StoredJob>> jobs(Revision at = {}) const;
   Result<std::map<NodeName, Epoch>> epochs(Revision at = {}) const;

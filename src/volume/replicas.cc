@@ -3,7 +3,6 @@
 #include <fmt/format.h>
 
 #include <algorithm>
-#include <set>
 
 #include "base/figures.h"
 #include "meta/schema/usage.h"
@@ -14,13 +13,9 @@ namespace {
 // A copy may have thousands of carried snapshots that are newer. This reads none of them.
 Result<FoundSnapshot> newest_marked(const Catalog& catalog, VolumeId lineage, std::uint64_t link,
                                     bool only_received, Revision at) {
-  ETCFS_TRY(const auto names,
-            catalog.list(catalog.keys().snapshot_name(lineage, kReplicaPrefix), at));
-  std::set<SnapshotId> ids;  // the numbers descend with time
-  for (const meta::KeyValue& name : names) {
-    ETCFS_TRY(const std::uint64_t id, meta::decode_number(name.value));
-    ids.insert(SnapshotId{id});
-  }
+  ETCFS_TRY(auto ids,
+            catalog.live_snapshots(lineage, kReplicaPrefix, at, Catalog::NameMatch::kPrefix));
+  std::ranges::sort(ids);  // the numbers descend with time
   for (const SnapshotId id : ids) {
     ETCFS_TRY(auto stored, catalog.snapshot(id, at));
     const meta::Snapshot& record = stored.record;
@@ -58,8 +53,9 @@ Result<std::uint64_t> promotion_bytes(const Catalog& catalog) {
   return bytes;
 }
 
-Result<void> check_receive_limit(const meta::CopySettings& copy, std::uint64_t blocks) {
-  if (copy.max_blocks == 0 || blocks <= copy.max_blocks) return {};
+Result<void> check_receive_limit(const meta::Volume& volume, std::uint64_t blocks) {
+  const meta::CopySettings& copy = volume.copy;
+  if (volume.replica.copy_of == 0 || copy.max_blocks == 0 || blocks <= copy.max_blocks) return {};
   return invalid(
       fmt::format("the files take {}, which exceeds the copy's limit of {}; see "
                   "etcfsctl volume set --receive-limit",

@@ -26,8 +26,8 @@ Result<FoundSnapshot> shown_snapshot(const Catalog& catalog, VolumeId id, const 
 // The room in etcd that the promotion of all copies needs. Blocks.
 Result<std::uint64_t> promotion_bytes(const Catalog& catalog);
 
-// kInvalid if the copy accepts no snapshot whose files have so many blocks.
-Result<void> check_receive_limit(const meta::CopySettings& copy, std::uint64_t blocks);
+// kInvalid if the volume is a copy that accepts no snapshot whose files have so many blocks.
+Result<void> check_receive_limit(const meta::Volume& volume, std::uint64_t blocks);
 // The next value of CopySettings::keep, for a copy with so many received snapshots. `asked` is the
 // sender's --keep.
 std::uint32_t sender_keep(const meta::CopySettings& copy, std::optional<std::uint32_t> asked,

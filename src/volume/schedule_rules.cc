@@ -9,22 +9,42 @@
 
 namespace etcfs::volume {
 
+bool is_older(const meta::SnapshotInfo& snapshot, const meta::SnapshotInfo& other) {
+  if (snapshot.record.carried || other.record.carried)
+    return snapshot.record.created < other.record.created;
+  return snapshot.id > other.id;
+}
+
+// After a wrong clock, is_older() is not transitive for a mixture of both kinds.
+void sort_oldest_first(std::vector<meta::SnapshotInfo>& snapshots) {
+  std::ranges::sort(snapshots, std::greater(), &meta::SnapshotInfo::id);
+  if (std::ranges::any_of(snapshots, &meta::Snapshot::carried, &meta::SnapshotInfo::record))
+    std::ranges::stable_sort(snapshots, {}, [](const auto& one) { return one.record.created; });
+}
+
+void add_if_scheduled(ScheduledSnapshots& snapshots, SnapshotId id, const meta::Snapshot& record) {
+  if (record.scheduled_hour != 0 && !record.removed)
+    snapshots[id] = {record.scheduled_hour, record.carried};
+}
+
 bool is_snapshot_due(meta::Schedule schedule, const ScheduledSnapshots& snapshots,
                      std::uint64_t hour) {
   return std::ranges::any_of(meta::kSchedulePeriods, [&](const meta::SchedulePeriod& period) {
     return schedule.*period.count > 0 && std::ranges::none_of(snapshots, [&](const auto& taken) {
-             return period.of(taken.second) == period.of(hour);
+             return period.of(taken.second.hour) == period.of(hour);
            });
   });
 }
 
 // Only periods with a snapshot count, so an outage removes nothing.
 std::vector<SnapshotId> expired_snapshots(meta::Schedule schedule,
-                                          const ScheduledSnapshots& snapshots, bool any_carried) {
+                                          const ScheduledSnapshots& snapshots) {
   if (!schedule.active()) return {};
   using Taken = std::pair<SnapshotId, std::uint64_t>;
-  std::vector<Taken> newest_first(snapshots.begin(), snapshots.end());
-  if (any_carried) std::ranges::stable_sort(newest_first, std::greater(), &Taken::second);
+  std::vector<Taken> newest_first;
+  for (const auto& [id, snapshot] : snapshots) newest_first.emplace_back(id, snapshot.hour);
+  if (std::ranges::any_of(snapshots, [](const auto& taken) { return taken.second.carried; }))
+    std::ranges::stable_sort(newest_first, std::greater(), &Taken::second);
   std::set<SnapshotId> kept;
   for (const meta::SchedulePeriod& period : meta::kSchedulePeriods) {
     std::map<std::uint64_t, SnapshotId> first_in;

@@ -10,19 +10,26 @@
 
 namespace etcfs::volume {
 
-// The hour of each snapshot that the schedule has made. The numbers descend with time, which a
-// wrong clock does not change.
-using ScheduledSnapshots = std::map<SnapshotId, std::uint64_t>;
+// The numbers of snapshots descend with time, which a wrong clock does not change. Replication
+// carries snapshots in any order, so only the time tells the age of those.
+bool is_older(const meta::SnapshotInfo& snapshot, const meta::SnapshotInfo& other);
+void sort_oldest_first(std::vector<meta::SnapshotInfo>& snapshots);
+
+struct ScheduledSnapshot {
+  std::uint64_t hour = 0;
+  bool carried = false;
+};
+// Those that a schedule has made. The number 0 stands for one that it is about to make.
+using ScheduledSnapshots = std::map<SnapshotId, ScheduledSnapshot>;
+void add_if_scheduled(ScheduledSnapshots& snapshots, SnapshotId id, const meta::Snapshot& record);
 
 // Whether a period that contains `hour` has a count, and no snapshot yet.
 bool is_snapshot_due(meta::Schedule schedule, const ScheduledSnapshots& snapshots,
                      std::uint64_t hour);
 
-// Those that no count keeps, oldest first. A schedule that is off keeps all. Replication carries
-// snapshots in any order, so with `any_carried` their hours tell their age.
+// Those that no count keeps, oldest first. A schedule that is off keeps all.
 std::vector<SnapshotId> expired_snapshots(meta::Schedule schedule,
-                                          const ScheduledSnapshots& snapshots,
-                                          bool any_carried = false);
+                                          const ScheduledSnapshots& snapshots);
 
 std::string scheduled_name(std::uint64_t hour);  // auto-20261130T20Z
 

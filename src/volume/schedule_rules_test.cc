@@ -12,7 +12,7 @@ constexpr std::uint64_t kMonday = 498'888;  // 2026-11-30T00Z
 // Follows a schedule as the daemon does.
 struct ScheduledVolume {
   void tick(std::uint64_t hour) {
-    if (is_snapshot_due(schedule, snapshots, hour)) snapshots[SnapshotId{next--}] = hour;
+    if (is_snapshot_due(schedule, snapshots, hour)) snapshots[SnapshotId{next--}] = {hour};
     for (const SnapshotId id : expired_snapshots(schedule, snapshots)) snapshots.erase(id);
   }
   void run(std::uint64_t first, std::uint64_t last) {
@@ -20,7 +20,7 @@ struct ScheduledVolume {
   }
   std::vector<std::uint64_t> hours() const {
     std::vector<std::uint64_t> all;
-    for (const auto& [id, hour] : snapshots) all.insert(all.begin(), hour - kMonday);
+    for (const auto& [id, taken] : snapshots) all.insert(all.begin(), taken.hour - kMonday);
     return all;
   }
 
@@ -91,8 +91,29 @@ TEST(ScheduleRules, AScheduleThatIsOffKeepsEverything) {
 
 TEST(ScheduleRules, CarriedSnapshotsExpireByTheirHours) {
   // Replication has sent the newest one first, so it has the highest number.
-  const ScheduledSnapshots taken{{SnapshotId{9}, 102}, {SnapshotId{8}, 101}, {SnapshotId{7}, 100}};
-  EXPECT_EQ(expired_snapshots({.hourly = 2}, taken, true), std::vector{SnapshotId{7}});
+  ScheduledSnapshots taken;
+  for (const std::uint64_t id : {7U, 8U, 9U})
+    add_if_scheduled(taken, SnapshotId{id}, {.scheduled_hour = 100 + id, .carried = true});
+  add_if_scheduled(taken, SnapshotId{6}, {.carried = true});
+  add_if_scheduled(taken, SnapshotId{5}, {.removed = true, .scheduled_hour = 200});
+  EXPECT_EQ(expired_snapshots({.hourly = 2}, taken), std::vector{SnapshotId{7}});
+}
+
+TEST(SnapshotAge, FollowsTheNumbersUnlessOneWasCarried) {
+  const meta::SnapshotInfo first{SnapshotId{9}, {.created = 30}};  // while the clock was wrong
+  const meta::SnapshotInfo second{SnapshotId{8}, {.created = 20}};
+  const meta::SnapshotInfo carried{SnapshotId{7}, {.created = 10, .carried = true}};
+  EXPECT_TRUE(is_older(first, second));
+  EXPECT_FALSE(is_older(second, first));
+  EXPECT_TRUE(is_older(carried, second));
+  EXPECT_FALSE(is_older(second, carried));
+
+  std::vector all{second, first};
+  sort_oldest_first(all);
+  EXPECT_EQ(all.front().id, first.id);
+  all.push_back(carried);
+  sort_oldest_first(all);
+  EXPECT_EQ(all.front().id, carried.id);
 }
 
 }  // namespace

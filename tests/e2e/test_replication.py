@@ -449,6 +449,19 @@ class Replication(TwoSites):
         self.refused("closed the", "volume", "replicate", volume, copy, "--full", *cut_after(MIB))
         self.assertEqual(shown, self.replicate(volume, copy)["since"])
 
+    def test_a_run_without_changes_removes_what_an_interrupted_one_has_left(self):
+        def interrupt_and_repeat(source, copy, *options):
+            (source / "file").write_bytes(os.urandom(10))
+            self.refused("closed the", "volume", "replicate", source, copy, *options, "--command", WITHOUT_CONFIRMATION)
+            sent = self.replicate(source, copy, *options, "--keep=1")
+            self.assertEqual((0, [sent["snapshot"]], [sent["snapshot"]]),
+                             (sent["changed_inodes"], self.snapshots(source), self.snapshots(copy)))
+
+        self.replicate(self.volume, self.copy)
+        interrupt_and_repeat(self.volume, self.copy)
+        self.ctl("volume", "promote", self.copy)
+        interrupt_and_repeat(self.copy, self.volume, "--reverse", "--discard")
+
     def test_the_owners_of_a_copy_have_its_files(self):
         (self.volume / "file").write_bytes(bytes(2 * MIB))
         os.chown(self.volume / "file", 5, 6)

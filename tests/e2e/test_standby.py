@@ -182,6 +182,7 @@ class Standby(TwoSites):
     def test_a_transfer_above_the_limit_is_refused_before_its_data(self):
         self.run_times(1)
         before = everything(self.copy)
+        self.assertIn("counts bytes", self.ctl("volume", "set", self.copy, "--receive-limit=500").stderr)
         self.ctl("volume", "set", self.copy, "--receive-limit=1M")
         (self.volume / "large").write_bytes(os.urandom(2 * MIB))
         self.refused("--receive-limit", "volume", "replicate", self.volume, self.copy)
@@ -195,10 +196,11 @@ class Standby(TwoSites):
     def test_a_promoted_volume_has_the_settings_of_its_source(self):
         def settings(volume):
             shown = self.report("volume", "show", volume)
-            return [shown[name]
-                    for name in ("schedule", "owners", "limit_metadata_bytes", "overwrite", "cluster_bytes")]
+            return [shown[name] for name in
+                    ("schedule", "owners", "limit_bytes", "limit_metadata_bytes", "overwrite", "cluster_bytes")]
 
-        self.ctl("volume", "set", self.volume, "--metadata=3M", "--overwrite=in-place", "--cluster-size=64K")
+        self.ctl("volume", "set", self.volume, "--size=50M", "--metadata=3M", "--overwrite=in-place",
+                 "--cluster-size=64K")
         self.ctl("quota", "set", self.volume, "--user=5", "--user=6", "--size=1M")
         self.ctl("snapshot", "schedule", self.volume, "--weekly=2")
         self.replicate(self.volume, self.copy)

@@ -14,6 +14,7 @@
 #include "ctl/volumes/inventory.h"
 #include "ctl/volumes/operands.h"
 #include "ctl/volumes/snapshot_place.h"
+#include "volume/schedule_rules.h"
 
 namespace etcfs::ctl::dump {
 namespace {
@@ -86,9 +87,7 @@ class DumpCommand {
     if (!found) return invalid("--since: " + found.message());
     if (found->snapshot.record.volume != snapshot_.record.volume || found->mountpoint != mountpoint)
       return invalid("--since: " + since + " belongs to another volume or mount");
-    const meta::Snapshot &base = found->snapshot.record, &own = snapshot_.record;
-    if (base.carried || own.carried ? !live_ && base.created > own.created
-                                    : found->snapshot.id < snapshot_.id)
+    if (!live_ && volume::is_older(snapshot_, found->snapshot))
       return invalid("--since: " + since + " is newer than " + path_);
     base_ = found->snapshot;
     base_volume_path_ = found->volume_path;

@@ -9,6 +9,8 @@
 #include "ctl/volumes/owners.h"
 #include "ctl/volumes/schedule_verb.h"
 #include "meta/schema/overwrite.h"
+#include "replica/site.h"
+#include "volume/schedule_rules.h"
 
 namespace etcfs::ctl {
 namespace {
@@ -125,11 +127,11 @@ std::optional<VolumeDetails> read_details(const MountedVolume& found, std::ostre
   if (!origins) return std::nullopt;
   details.origin = (*origins)[volume.record.origin];
   details.snapshots = *snapshots;
-  if (std::ranges::any_of(*snapshots, &meta::Snapshot::carried, &meta::SnapshotInfo::record))
-    std::ranges::stable_sort(details.snapshots, {},
-                             [](const auto& snapshot) { return snapshot.record.created; });
+  volume::sort_oldest_first(details.snapshots);
   std::erase_if(*snapshots, [](const auto& snapshot) { return !snapshot.record.replica; });
   std::ranges::sort(*snapshots, {}, &meta::SnapshotInfo::id);
+  if (const auto* shown = replica::shown_snapshot(*snapshots, volume.record))
+    details.volume.record.limit = shown->record.limit;  // which a promotion applies
   details.links = replication::links_of(mountpoint, volume, *snapshots);
 
   meta::ControlReply owners = send(client,

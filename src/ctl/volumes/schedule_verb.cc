@@ -77,13 +77,14 @@ int show_schedules(const Common& common, std::ostream& out, std::ostream& err) {
   if (!volumes) return kFailed;
   const auto snapshots = list_snapshots(client, err, {.volume = only, .live_only = true});
   if (!snapshots) return kFailed;
+  std::map<VolumeId, std::vector<meta::SnapshotInfo>> scheduled;
+  for (const meta::SnapshotInfo& snapshot : *snapshots)
+    if (snapshot.record.scheduled_hour != 0) scheduled[snapshot.record.volume].push_back(snapshot);
   std::map<VolumeId, ScheduleRow> taken;
-  for (const meta::SnapshotInfo& snapshot : *snapshots) {
-    if (snapshot.record.scheduled_hour == 0) continue;
-    ++taken[snapshot.record.volume].snapshots;
-    auto& newest = taken[snapshot.record.volume].newest;
-    if (!snapshot.record.is_carried_from_schedule() || newest < snapshot.record.created)
-      newest = snapshot.record.created;
+  for (auto& [lineage, own] : scheduled) {
+    volume::sort_oldest_first(own);
+    taken[lineage].snapshots = own.size();
+    taken[lineage].newest = own.back().record.created;
   }
   std::vector<ScheduleRow> rows;
   for (const meta::VolumeInfo& volume : *volumes)
@@ -104,16 +105,13 @@ std::optional<meta::ControlReply> preview_schedule(volume::Client& client, meta:
   if (info.record.replica.copy_of != 0) return reply;
   volume::ScheduledSnapshots taken;
   for (const meta::SnapshotInfo& snapshot : *snapshots)
-    if (snapshot.record.scheduled_hour != 0) taken[snapshot.id] = snapshot.record.scheduled_hour;
+    volume::add_if_scheduled(taken, snapshot.id, snapshot.record);
   const auto hour = static_cast<std::uint64_t>(std::time(nullptr) / 3600);
   if (volume::is_snapshot_due(info.record.schedule, taken, hour)) {
-    taken[SnapshotId{}] = hour;  // the numbers descend
+    taken[SnapshotId{}] = {hour};
     reply.snapshots.push_back({.record = {.name = volume::scheduled_name(hour)}});
   }
-  const bool any_carried = std::ranges::any_of(
-      *snapshots, &meta::Snapshot::is_carried_from_schedule, &meta::SnapshotInfo::record);
-  const std::vector<SnapshotId> expired =
-      volume::expired_snapshots(info.record.schedule, taken, any_carried);
+  const std::vector<SnapshotId> expired = volume::expired_snapshots(info.record.schedule, taken);
   for (const meta::SnapshotInfo& snapshot : *snapshots)
     if (snapshot.record.holds.empty() && std::ranges::count(expired, snapshot.id) > 0)
       reply.snapshots.emplace_back(snapshot).record.removed = true;

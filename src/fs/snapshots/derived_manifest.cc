@@ -19,7 +19,7 @@ Result<bool> DerivedManifest::open(const meta::Volume& volume) {
     return true;
   }
   ETCFS_CHECK(check_unchanged(volume));
-  if (volume.replica.copy_of != 0) settings_ = volume.copy;
+  destination_ = volume;
   limit_ = {static_cast<std::int64_t>(request_.max_blocks.value_or(0)),
             static_cast<std::int64_t>(request_.max_inodes.value_or(0))};
   if (request_.snapshot != SnapshotId{}) {
@@ -121,7 +121,7 @@ Result<block::BlockSet> DerivedManifest::write(volume::ManifestWriter& out,
     return invalid("the staged changes are damaged: " + applied.message());
   if (!applied) return applied.failure();
   ETCFS_CHECK(
-      volume::check_receive_limit(settings_, static_cast<std::uint64_t>(applied->usage.blocks)));
+      volume::check_receive_limit(destination_, static_cast<std::uint64_t>(applied->usage.blocks)));
   snapshot.usage = applied->usage;
   snapshot.limit = limit_;
   snapshot.numbering = numbering_;

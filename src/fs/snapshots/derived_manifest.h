@@ -38,7 +38,7 @@ class DerivedManifest {
   std::unique_ptr<volume::TableReader> changes_;
   std::deque<meta::Extent> data_;
   meta::Amount limit_;
-  meta::CopySettings settings_;  // of the copy that receives
+  meta::Volume destination_;  // of a received snapshot
   std::uint64_t numbering_ = 0;
 };
 

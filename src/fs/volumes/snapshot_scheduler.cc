@@ -73,8 +73,7 @@ Result<std::vector<VolumeId>> SnapshotScheduler::find_work(Known& known) const {
   ETCFS_TRY(known, d_.catalog.snapshots());
   std::map<VolumeId, ScheduledSnapshots> taken;
   for (const auto& [id, snapshot] : known)
-    if (snapshot.scheduled_hour != 0 && !snapshot.removed)
-      taken[snapshot.volume][id] = snapshot.scheduled_hour;
+    volume::add_if_scheduled(taken[snapshot.volume], id, snapshot);
   const auto is_free = [&known](SnapshotId id) { return known.at(id).holds.empty(); };
   for (const auto& [id, record] : volumes) {
     const ScheduledSnapshots& snapshots = taken[record.lineage_of(id)];
@@ -89,10 +88,7 @@ Result<std::vector<VolumeId>> SnapshotScheduler::find_work(Known& known) const {
 Result<std::vector<SnapshotId>> SnapshotScheduler::removable(VolumeId id, meta::Schedule schedule,
                                                              const ScheduledSnapshots& snapshots,
                                                              const Known& known) const {
-  const bool any_carried = std::ranges::any_of(snapshots, [&known](const auto& taken) {
-    return known.contains(taken.first) && known.at(taken.first).is_carried_from_schedule();
-  });
-  std::vector<SnapshotId> expired = volume::expired_snapshots(schedule, snapshots, any_carried);
+  std::vector<SnapshotId> expired = volume::expired_snapshots(schedule, snapshots);
   if (expired.empty()) return expired;
   ETCFS_TRY(const std::int64_t damaged, volume::last_damage_time(d_.catalog, id));
   std::erase_if(expired, [&](SnapshotId snapshot) {
@@ -191,7 +187,7 @@ Result<SnapshotScheduler::State> SnapshotScheduler::read_state(VolumeId lineage,
       ETCFS_CHECK(stored);
       known[id] = std::move(stored->record);
     }
-    if (const std::uint64_t hour = known.at(id).scheduled_hour) state.snapshots[id] = hour;
+    volume::add_if_scheduled(state.snapshots, id, known.at(id));
   }
   return state;
 }
@@ -209,7 +205,7 @@ Result<void> SnapshotScheduler::take(VolumeId lineage, Known& known, Task& task,
       return refusal;
     }
     ScheduledSnapshots with_new = state.snapshots;
-    with_new[SnapshotId{}] = hour;  // the numbers descend
+    with_new[SnapshotId{}] = {hour};
     ETCFS_TRY(const auto expired,
               removable(state.id, state.volume.record.schedule, with_new, known));
     const bool replaces_one = std::ranges::any_of(

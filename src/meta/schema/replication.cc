@@ -177,8 +177,10 @@ Result<Finish> decode_finish(std::string_view bytes) {
   return Finish{in.unchanged_at(), std::move(settings)};
 }
 
-bool Names::contains(std::string_view name) const {
-  return std::ranges::find(entries, name, &Entry::name) != entries.end();
+std::set<std::string_view> Names::names() const {
+  std::set<std::string_view> all;
+  for (const Entry& entry : entries) all.insert(entry.name);
+  return all;
 }
 
 std::string encode(const Names& names) {

@@ -5,6 +5,7 @@
 #include <cstdint>
 #include <map>
 #include <optional>
+#include <set>
 #include <string>
 #include <string_view>
 #include <vector>
@@ -102,7 +103,7 @@ struct Names {
   std::vector<Entry> entries;
   Schedule schedule;  // of the source
 
-  bool contains(std::string_view name) const;
+  std::set<std::string_view> names() const;
 };
 
 // `volume repair` asks for a block of a file in a snapshot that both sides have.

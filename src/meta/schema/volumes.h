@@ -144,7 +144,6 @@ struct Snapshot {
   // How many family numbers it takes. A received snapshot also appears in its copy's root, under a
   // second set of numbers.
   std::uint64_t numbers() const { return is_received() ? 2 * families : families; }
-  bool is_carried_from_schedule() const { return carried && scheduled_hour != 0; }
   bool is_received() const { return replica && replica->state == ReplicaState::kReceived; }
 };
 
