@@ -130,8 +130,11 @@ std::optional<VolumeDetails> read_details(const MountedVolume& found, std::ostre
   volume::sort_oldest_first(details.snapshots);
   std::erase_if(*snapshots, [](const auto& snapshot) { return !snapshot.record.replica; });
   std::ranges::sort(*snapshots, {}, &meta::SnapshotInfo::id);
-  if (const auto* shown = replica::shown_snapshot(*snapshots, volume.record))
-    details.volume.record.limit = shown->record.limit;  // which a promotion applies
+  if (const auto* shown = replica::shown_snapshot(*snapshots, volume.record)) {
+    meta::Amount& limit = details.volume.record.limit;  // a promotion applies these two
+    limit.blocks = shown->record.limit.blocks;
+    limit.inodes = shown->record.limit.inodes;
+  }
   details.links = replication::links_of(mountpoint, volume, *snapshots);
 
   meta::ControlReply owners = send(client,
