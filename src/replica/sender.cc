@@ -295,34 +295,40 @@ Result<SnapshotRef> Sender::carry(const SnapshotRef& base, const meta::SnapshotI
 }
 
 // A promoted volume may have the only copy of the history that it has received. That stays if
-// somebody has asked for one.
-bool Sender::keeps_history(std::uint64_t link) const {
+// somebody has asked for one. Without a stored number, only its length tells, which the user may
+// reduce later. So a snapshot also stays once a run has released it.
+std::set<SnapshotId> Sender::kept_history(std::uint64_t link) const {
   const meta::CopySettings& copy = site_.volume().record.copy;
-  return std::max(copy.min_keep,
-                  volume::sender_keep(copy, {}, history_length(site_.snapshots(), link))) >
-         meta::kDefaultKeep;
-}
-
-void Sender::note_removed_here(std::uint64_t link) {
-  if (keeps_history(link)) return;
+  const std::size_t length = history_length(site_.snapshots(), link);
+  const bool all =
+      std::max(copy.min_keep, volume::sender_keep(copy, {}, length)) > meta::kDefaultKeep;
+  std::set<SnapshotId> kept;
   for (const meta::SnapshotInfo& snapshot : site_.snapshots())
     if (const meta::Snapshot& record = snapshot.record;
         record.replica->link == link && record.is_received() &&
+        (all || (copy.keep == 0 && !record.holds.contains(meta::kReplicationHold))))
+      kept.insert(snapshot.id);
+  return kept;
+}
+
+void Sender::note_removed_here(std::uint64_t link) {
+  const std::set<SnapshotId> kept = kept_history(link);
+  for (const meta::SnapshotInfo& snapshot : site_.snapshots())
+    if (const meta::Snapshot& record = snapshot.record;
+        record.replica->link == link && record.is_received() && !kept.contains(snapshot.id) &&
         record.holds.size() == record.holds.count(meta::kReplicationHold))
       report_.removed_here.push_back(record.name);
 }
 
 Result<void> Sender::drop_all_but(const meta::ReplicaMark& sent) {
-  const std::uint64_t link = sent.link;
-  const bool keeps = keeps_history(link);
-  note_removed_here(link);
+  const std::set<SnapshotId> kept = kept_history(sent.link);
+  note_removed_here(sent.link);
   for (const meta::SnapshotInfo& other : site_.snapshots())
-    if (keeps && other.record.replica->link == link && other.record.is_received() &&
-        other.record.holds.contains(meta::kReplicationHold))
+    if (kept.contains(other.id) && other.record.holds.contains(meta::kReplicationHold))
       ETCFS_CHECK(site_.release(other));
   return drop([&](const meta::SnapshotInfo& other) {
-    return other.record.replica->link == link && other.record.replica->id != sent.id &&
-           !(keeps && other.record.is_received());
+    const meta::ReplicaMark& mark = *other.record.replica;
+    return mark.link == sent.link && mark.id != sent.id && !kept.contains(other.id);
   });
 }
 

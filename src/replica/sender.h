@@ -1,6 +1,8 @@
 // Sender: the source's side of `volume replicate` (docs/architecture/replication.md).
 #pragma once
 
+#include <set>
+
 #include "meta/schema/replication.h"
 #include "replica/channel.h"
 #include "replica/site.h"
@@ -48,7 +50,7 @@ class Sender {
   Result<bool> is_unchanged(const meta::SnapshotInfo& snapshot);
   Result<void> end_run(meta::replication::Finish finish);
   Result<void> await_done();
-  bool keeps_history(std::uint64_t link) const;
+  std::set<SnapshotId> kept_history(std::uint64_t link) const;
   void note_removed_here(std::uint64_t link);
   Result<void> drop_all_but(const meta::ReplicaMark& sent);
   Result<void> confirm(const meta::SnapshotInfo& snapshot);

@@ -30,6 +30,12 @@ class Standby(TwoSites):
             sent = self.change_and_replicate(self.volume, self.copy, *options)
         return sent
 
+    def forget_retention(self):
+        """Sets `copy.keep` to 0, as in a record of release 0.3."""
+        records = Records(self.bed)
+        for key, value in records.read("volume/").items():
+            records.set(key, value + message({52: message({1: 0})}))
+
     def test_the_copy_remembers_its_retention(self):
         self.run_times(1, "--keep=4")
         self.assertEqual([], self.run_times(3)["removed_snapshots"])
@@ -48,10 +54,8 @@ class Standby(TwoSites):
     def test_a_copy_without_a_stored_retention_keeps_what_it_has(self):
         self.run_times(3, "--keep=3")
         self.ctl("hold", "place", self.copy / ".snapshots" / self.link(self.copy)["snapshot"], "audit")
-        records = Records(self.bed)
-        for _ in range(5):  # as in a record of release 0.3, `copy.keep` is 0 before each run
-            for key, value in records.read("volume/").items():
-                records.set(key, value + message({52: message({1: 0})}))
+        for _ in range(5):
+            self.forget_retention()
             self.run_times(1)
         self.assertEqual(4, len(self.snapshots(self.copy)))
         (held,) = (hold for hold in self.report("hold", "list", self.a)["holds"] if hold["tag"] == "audit")
@@ -65,6 +69,17 @@ class Standby(TwoSites):
         last = self.change_and_replicate(self.copy, self.volume)["snapshot"]
         self.assertEqual(sorted([*history, last]), self.snapshots(self.copy))
         self.ctl("snapshot", "remove", self.copy, history[0])
+
+    def test_a_history_without_a_stored_retention_stays_when_it_gets_shorter(self):
+        self.run_times(3, "--keep=3")
+        history = self.snapshots(self.copy)
+        self.forget_retention()
+        self.ctl("volume", "promote", self.copy)
+        self.replicate(self.copy, self.volume, "--reverse")
+        self.ctl("snapshot", "remove", self.copy, history.pop(0))
+        for run in (self.replicate, self.change_and_replicate):
+            last = run(self.copy, self.volume)["snapshot"]
+            self.assertEqual(sorted([*history, last]), self.snapshots(self.copy))
 
     def test_a_run_without_changes_only_resets_the_lag(self):
         (self.volume / "dir").mkdir()
