@@ -281,7 +281,7 @@ void Monitor::check_write(const std::string& node, std::uint64_t block, std::uin
   if (written_at_r_.count({block, blocks}) > 0)
     fail(fmt::format("{} writes to blocks {}+{}, which were written at R", node, block, blocks));
   for (const auto& [id, stored] : snapshots_)
-    if (stored.pinned.count({block, blocks}) > 0)
+    if (id != under_repair && stored.pinned.count({block, blocks}) > 0)
       fail(fmt::format("{} writes to blocks {}+{}, which snapshot {:x} pins", node, block, blocks,
                        id.v));
 }

@@ -28,6 +28,7 @@ class Monitor {
   Monitor& operator=(const Monitor&) = delete;
 
   std::function<void(const std::string& node)> on_epoch;  // the node's epoch has changed
+  SnapshotId under_repair;  // a node may write to the blocks that it pins
 
   std::vector<meta::KeyValue> list(const std::string& prefix) const;
   // A key of a volume, snapshot or job, or "" if there is none.

@@ -304,6 +304,39 @@ TEST(ManifestCopies, ARemovalWaitsForARepair) {
   });
 }
 
+// Otherwise the write could reach a block that another file has taken.
+TEST(BlockRepair, ARemovalWaitsForTheWrite) {
+  scenario({.seed = 1, .device_bytes = 16 * kMiB, .in_place = false}, [](Cluster& cluster) {
+    Scene s(cluster, 2, {});
+    TestSnapshot& taken = s.snapshot(s.b, s.volume);
+    meta::ControlRequest request{.operation = meta::ControlOperation::kRepairBlock,
+                                 .snapshot = taken.id};
+    request.part.bytes = (*taken.contents)[0].substr(0, kBlockBytes);
+    s.monitor().under_repair = taken.id;
+    s.a.device().set_options({.turn = 2s});
+    const auto repair = s.begin([&] {
+      meta::ControlReply reply;
+      EXPECT_TRUE(s.a.run("repair", [&](fs::Filesystem& fs) -> Result<void> {
+        const std::string path = s.volume.name + "/" + std::string(kFileNames[0]);
+        ETCFS_TRY(request.part.file, resolve(fs, kRootIno, path));
+        ETCFS_TRY(const fs::OpenReply session, fs.opendir(kRootIno));
+        reply = fs.control(session.handle, request);
+        return fs.releasedir(kRootIno, session.handle);
+      }));
+      return reply.error;
+    });
+    rt::sleep_for(500ms);
+    s.a.device().set_options({});
+    s.ok(s.remove(s.b, taken));
+    rt::sleep_for(1s);
+    EXPECT_TRUE(s.has(s.all("snapmap")) && s.has(s.all("pin")));
+    EXPECT_EQ(s.join(repair), ESTALE);
+    s.settle();
+    EXPECT_FALSE(s.has(s.all("pin")));
+    s.finish();
+  });
+}
+
 TEST(Replication, ANodeThatHasNotHeardOfASwitchShowsIt) {
   play_replica([](Scene& s, ReplicaLink& link) {
     const Contents before = link.staged;
