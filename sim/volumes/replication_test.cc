@@ -14,6 +14,16 @@
 namespace etcfs::sim {
 namespace {
 
+int send_request(Host& host, const meta::ControlRequest& request) {
+  meta::ControlReply reply;
+  const Result<void> done = host.run("replicate", [&](fs::Filesystem& fs) -> Result<void> {
+    ETCFS_TRY(const fs::OpenReply session, fs.opendir(kRootIno));
+    reply = fs.control(session.handle, request);
+    return fs.releasedir(kRootIno, session.handle);
+  });
+  return done ? reply.error : kInterrupted;
+}
+
 // Sends the requests of a receiver one by one, from the scene's volume to a copy beside it.
 class ReplicaLink {
  public:
@@ -65,13 +75,7 @@ class ReplicaLink {
   }
 
   int receive(Host& host, const meta::ControlRequest& request) {
-    meta::ControlReply reply;
-    const Result<void> done = host.run("replicate", [&](fs::Filesystem& fs) -> Result<void> {
-      ETCFS_TRY(const fs::OpenReply session, fs.opendir(kRootIno));
-      reply = fs.control(session.handle, request);
-      return fs.releasedir(kRootIno, session.handle);
-    });
-    return done ? reply.error : kInterrupted;
+    return send_request(host, request);
   }
   int promote(Host& host) {
     return receive(host, {.operation = Operation::kPromoteCopy, .volume = copy_});
@@ -312,19 +316,14 @@ TEST(BlockRepair, ARemovalWaitsForTheWrite) {
     meta::ControlRequest request{.operation = meta::ControlOperation::kRepairBlock,
                                  .snapshot = taken.id};
     request.part.bytes = (*taken.contents)[0].substr(0, kBlockBytes);
+    EXPECT_TRUE(s.a.run("find the file", [&](fs::Filesystem& fs) -> Result<void> {
+      const std::string path = s.volume.name + "/" + std::string(kFileNames[0]);
+      ETCFS_TRY(request.part.file, resolve(fs, kRootIno, path));
+      return {};
+    }));
     s.monitor().under_repair = taken.id;
     s.a.device().set_options({.turn = 2s});
-    const auto repair = s.begin([&] {
-      meta::ControlReply reply;
-      EXPECT_TRUE(s.a.run("repair", [&](fs::Filesystem& fs) -> Result<void> {
-        const std::string path = s.volume.name + "/" + std::string(kFileNames[0]);
-        ETCFS_TRY(request.part.file, resolve(fs, kRootIno, path));
-        ETCFS_TRY(const fs::OpenReply session, fs.opendir(kRootIno));
-        reply = fs.control(session.handle, request);
-        return fs.releasedir(kRootIno, session.handle);
-      }));
-      return reply.error;
-    });
+    const auto repair = s.begin([&] { return send_request(s.a, request); });
     rt::sleep_for(500ms);
     s.a.device().set_options({});
     s.ok(s.remove(s.b, taken));
