@@ -12,6 +12,9 @@ All nodes run on this machine with default options. Needs root and a build. The 
   fine     paced_churn, paced_hotset, paced_log (appends to one file) and paced_sessions (rewrites under flock), whose
            times include their pause of 5 ms; on one and two nodes lock_ring (byte locks that pass from client to
            client), direct_regions, synced_regions and interleaved (writes to parts of one file)
+  one-directory
+           script (shell loops that create, stat and remove 500 files on each node), and at 20 steps a second on each node
+           slow_churn, uploads (write, rename, read), spool (deliver, list and remove mail) and job_dirs (mkdir, write, rmdir)
   apps     the patterns of applications on two nodes: ior_hard, shared_datafile, cached_readers, sqlite_readers,
            range_locks, logs, sessions, maildir and web_root
   dovecot  dovecot_maildir and dovecot_mdbox: Dovecot's IMAP server on two nodes, with one mailbox
@@ -35,11 +38,11 @@ import testbed
 from comparison import filesystems, measurement, options
 from comparison.filesystems import Ceph, EtcFS, Filesystem, Gluster, Moose
 from fsbench import runner
-from sharing import applications, clusters, directories, dovecot, fine
+from sharing import applications, clusters, directories, dovecot, fine, one_directory
 from sharing.clients import Job, Site, WrongData
 from sharing.report import Report
 
-DEFAULT_GROUPS = ("busy", "paced", "file", "tree", "large", "fine", "apps")
+DEFAULT_GROUPS = ("busy", "paced", "file", "tree", "large", "fine", "one-directory", "apps")
 WORKLOAD_FAILURES = (*measurement.FAILURES, WrongData, AssertionError, sqlite3.Error, imaplib.IMAP4.error)
 
 
@@ -85,11 +88,11 @@ def arguments() -> argparse.ArgumentParser:
                                      formatter_class=argparse.RawDescriptionHelpFormatter)
     add = parser.add_argument
     add("--only", nargs="+", metavar="NAME", default=DEFAULT_GROUPS,
-        help="groups, or workloads of fine, apps and dovecot (default: all groups but dovecot)")
+        help="groups, or workloads of fine, one-directory, apps and dovecot (default: all groups but dovecot)")
     add("--workloads", nargs="+", choices=directories.WORKLOADS, default=list(directories.WORKLOADS),
         help="of busy and paced")
     add("--nodes", nargs="+", type=int, choices=range(1, 65), metavar="N", default=[1, 2, 6],
-        help="numbers of nodes for busy, paced and the paced workloads of fine (default: 1 2 6)")
+        help="numbers of nodes for busy, paced, one-directory and the paced workloads of fine (default: 1 2 6)")
     add("--peers", default="etcfs", help="any of etcfs, moosefs, gluster and ceph, comma-separated (default: etcfs)")
     add("--etcfs", action="append", default=[], metavar="LABEL=ARGS",
         help="another EtcFS (repeatable); ARGS: --bin DIR, --overwrite MODE, options of etcfs")
@@ -113,7 +116,7 @@ def arguments() -> argparse.ArgumentParser:
 def choose_jobs(args: argparse.Namespace) -> list[Job]:
     counts = sorted(set(args.nodes))
     known = [*directories.jobs(list(dict.fromkeys(args.workloads)), counts, args.forward), *fine.jobs(counts),
-             *applications.jobs(), *dovecot.jobs(args.messages)]
+             *one_directory.jobs(counts), *applications.jobs(), *dovecot.jobs(args.messages)]
     if unknown := set(args.only) - {name for job in known for name in (job.group, job.workload)}:
         raise ValueError(f"--only: no group or workload is called {min(unknown)!r}")
     return [job for job in known if job.group in args.only or job.workload in args.only]

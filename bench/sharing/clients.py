@@ -34,11 +34,12 @@ def put(path: str, data: bytes = b"x" * 1000) -> None:
 
 @dataclasses.dataclass
 class Work:
-    """A step that needs something after its last call."""
+    """A step that needs something between its calls, or after the last one."""
 
     step: Step
     finish: Callable[[], object] = lambda: None  # counts towards the client's time
     close: Callable[[], object] = lambda: None  # runs when all clients have finished
+    pause_s: Callable[[int], float] = lambda n: 0  # before step n, and not part of its duration
 
 
 class Client:
@@ -86,6 +87,9 @@ def repeat(client: Client, work: Work, seconds: float) -> Tally:
     durations, start = [], time.monotonic()
     begin = start
     for n in itertools.islice(itertools.count(), client.most_steps):
+        if pause_s := work.pause_s(n):
+            time.sleep(pause_s)
+            begin = time.monotonic()
         work.step(n)
         durations.append(time.monotonic() - begin)
         if client.pause_s:
