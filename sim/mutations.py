@@ -369,8 +369,8 @@ VOLUME_MUTATIONS = [
      "  if (!request.mapped || d_.forced_sync.covers_all()) d_.forced_sync.commit(file);\n", "", "NoChangeIsInA"),
     ("snapshot: fallocate returns before its commit", "src/fs/bodies/data_body.cc",
      "  d_.forced_sync.commit(file);\n  return d_.lease.wait();", "  return d_.lease.wait();", "NoChangeIsInA"),
-    ("snapshot: a lock key is deleted with its holder", "src/fs/advisory/advisory_snapshot.cc",
-     "owns(file.list) || ", "", "AFileLockEnds"),
+    ("snapshot: a lock key is deleted with its holder", "src/fs/advisory/key_mode.cc",
+     "d_.node.owns(file.list) || ", "", "AFileLockEnds"),
     ("snapshot: written in place while frozen", FOLLOWER,
      "  d_.space.restrict_in_place(volume, InPlace::kFrozen);\n  d_.io", "  d_.io", "AWriteInPlace"),
     ("snapshot: writes in flight not awaited", FOLLOWER,
@@ -676,11 +676,11 @@ add_directed(FULL_CHUNK_MUTATIONS, "scenario_test FullChunks")
 
 # Rejoining after a fence. The fifth field begins the name of the directed test in scenario_test.
 RECLAIM, REJOIN, VERSIONS = (f"src/fs/rejoin/{name}.cc" for name in ("lock_reclaimer", "rejoin", "inode_versions"))
-PROOFS, OPEN_FILES = "src/fs/advisory/advisory_inherited.cc", "src/fs/open/open_file_table.cc"
+PROOFS, OPEN_FILES = "src/fs/advisory/local_mode.cc", "src/fs/open/open_file_table.cc"
 COVERAGE, STOPPER = (f"src/fs/rejoin/{name}.cc" for name in ("lock_coverage", "holder_stopper"))
 PROCESSES = "src/fs/durability/processes.cc"
 REJOIN_MUTATIONS = [
-    ("rejoin: a witness leaves no placeholder", PROOFS, "if (erased.epochs.empty())", "if (true)", "AWitnessedLock"),
+    ("rejoin: a witness leaves no placeholder", PROOFS, "if (!erased.epochs.empty())", "if (false)", "AWitnessedLock"),
     ("rejoin: a contested range is proven", RECLAIM, "file.proofs.contested.contains(position)", "false",
      "EachReleased"),
     ("rejoin: a lock covers no descendant", PROCESSES, "common != own.end() && common->id == wanted.id",
@@ -749,7 +749,7 @@ REJOIN_MUTATIONS = [
      "std::optional<AdvisoryLock>& found_free) {\n",
      "std::optional<AdvisoryLock>&) {\n  const std::optional<AdvisoryLock> found_free;\n",
      "ALockThatAnotherNodeHasFound"),
-    ("rejoin: a test trusts the cached list", "src/fs/advisory/advisory_key.cc",
+    ("rejoin: a test trusts the cached list", "src/fs/advisory/key_mode.cc",
      "!(refused || outcome.found_free)", "!refused", "ATestSeesALock"),
     ("rejoin: refused pages leave no mark", REJOIN, "d_.opens.discard_refused_pages();", "", "AFileWhoseMapped"),
     ("rejoin: an old descriptor writes on", OPEN_FILES,
@@ -763,17 +763,17 @@ add_directed(REJOIN_MUTATIONS, "scenario_test Rejoin")
 
 # Lock masters. The fifth field is as above.
 MASTER, CLIENT, TENURES, LOCK_OP = (f"src/fs/advisory/{name}.cc"
-                                    for name in ("advisory_master", "advisory_client", "tenures", "lock_op"))
+                                    for name in ("master_mode", "client_mode", "tenures", "lock_op"))
 LOCK_MASTER_MUTATIONS = [
     ("master: a client has no record", TENURES, "d_.stream.wait_committed(put_if_open(id, self(), {})) && ", "",
      "AFencedMemberLosesNothing"),
-    ("master: a client stores nothing", CLIENT, "if (next == *file.delegated) break;", "break;", "ClientsKeep"),
+    ("master: a client stores nothing", CLIENT, "if (next == *file.key.delegated()) break;", "break;", "ClientsKeep"),
     ("master: a list is completed too soon", TENURES, "return alive(member); }))", "return false; }))", "ClientsKeep"),
-    ("master: old entries stay in the key", CLIENT, "if (!owns(*file.delegated)) {", "if (true) {", "AnEntryFrom"),
-    ("master: a release in doubt is stored", CLIENT, "    if (file.release) {", "    if (false) {", "AReleaseInDoubt"),
-    ("master: a release is not journaled", CLIENT, "  if (d_.memory)\n", "  if (false)\n", "AReleaseInDoubt"),
+    ("master: old entries stay in the key", CLIENT, "!d_.node.owns(*file.key.delegated())", "true", "AnEntryFrom"),
+    ("master: a release in doubt is stored", CLIENT, "if (file.custody.release()) {", "if (false) {", "AReleaseInDoubt"),
+    ("master: a release is not journaled", CLIENT, "*release, d_.memory)", "*release, nullptr)", "AReleaseInDoubt"),
     ("master: waits lose their order", LOCK_OP, "&AdvisoryLock::ticket", "&AdvisoryLock::node", "ClientsKeep"),
-    ("master: a lost grant is ignored", MASTER, "kDone) tenures_.end(tenure);", "kDone) {}", "AGrantThat"),
+    ("master: a lost grant is ignored", MASTER, "d_.tenures.end(tenure);", "{}", "AGrantThat"),
     ("master: a successor keeps the tenure", TENURES, "member == self() && first", "false && first", "RestartedProc"),
     ("master: a client's lease is ignored", TENURES, "until = std::min(until, lease);", ";", "TheMasterStops"),
     ("master: no placeholders", LOCK_OP, "add_placeholders(list, member.node, member.epoch, kind);", "{}",
@@ -781,8 +781,8 @@ LOCK_MASTER_MUTATIONS = [
     ("master: a placeholder never shrinks", "src/fs/advisory/lock_list.cc", "own || is_placeholder(held)", "true",
      "AFencedMemberLosesOnly"),
     ("master: a release in doubt proves nothing", CLIENT, "next.released_in_doubt = true;", "", "ALockThatWas"),
-    ("master: a stored list counts as changed", MASTER, "value.unchanged_since = file.served->unchanged_since;", "",
-     "ANodeThatNever"),
+    ("master: a stored list counts as changed", MASTER,
+     "value.unchanged_since = served_.at(file.ino).unchanged_since;", "", "ANodeThatNever"),
 ]
 add_directed(LOCK_MASTER_MUTATIONS, "scenario_test LockMaster")
 
