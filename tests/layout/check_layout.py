@@ -10,6 +10,7 @@
   own header x.cc includes x.h before anything else, so that x.h is known to stand alone
              (headers without a source are compiled alone, see CMakeLists.txt)
   folders    at most 20 sources in one folder
+  classes    a class of src/fs, with its nested classes, defines its members in at most three sources
   fixtures   src has no test fixtures, and only its _test.cc files include test code
   locks      the lock service knows no filesystem schema, calls etcd only in its store, and has a pure policy
   fs order   the same order rule for the folders of src/fs; none of them includes the whole Filesystem
@@ -100,6 +101,11 @@ LOCK_RULES = (
 )
 MAX_LINES, MAX_TEST_LINES = 500, 1000
 MAX_SOURCES = 20
+MAX_CLASS_SOURCES = 3
+SPREAD_CLASSES = ("etcfs::fs::KernelCoherence",)  # exempt until its nested classes stand alone; never add a class
+# A definition starts in the first column. The group is the outermost class of the function's name.
+MEMBER_DEFINITION = re.compile(r"^(?!\s)(?:[^=({\n]|\([^()\n]*\))*?\b([A-Z]\w*)(?:<[^<>\n]*>)?(?:::\w+)*"
+                               r"::(?:~?\w+|operator[^(\n]+)\(", re.M)
 WAIVER = re.compile(r"//\s*layout:\s*(\S.*)$")  # on the line itself, with the reason
 
 
@@ -177,6 +183,19 @@ def tree_violations(name: str, code: str) -> list[str]:
     return [f"{name}: trees: {call}() bypasses tree_of() and for_change()" for call in calls if call not in BOTH_TREES]
 
 
+def class_violations(sources: dict[str, str]) -> list[str]:
+    """Finds the classes whose member functions are spread too widely. `sources` maps file names to their text."""
+    homes: dict[str, set[str]] = {}
+    for name, text in sources.items():
+        if name.startswith("src/fs/"):
+            code = strip_code(text)
+            namespace = "".join(re.findall(r"^namespace ([\w:]+) \{", code, flags=re.M)[:1])
+            for owner in MEMBER_DEFINITION.findall(code):
+                homes.setdefault(f"{namespace}::{owner}", set()).add(name)
+    return [f"{owner}: classes: members in {len(names)} sources, at most {MAX_CLASS_SOURCES}: {' '.join(sorted(names))}"
+            for owner, names in sorted(homes.items()) if len(names) > MAX_CLASS_SOURCES and owner not in SPREAD_CLASSES]
+
+
 def check_file(root, path, out):
     name = path.relative_to(root).as_posix()
     raw = path.read_text(errors="replace")
@@ -239,6 +258,8 @@ def check(root):
     for folder, sources in sorted(folders.items()):
         if len(sources) > MAX_SOURCES:
             out.append(f"{folder.relative_to(root)}: folders: {len(sources)} sources, at most {MAX_SOURCES}")
+    out += class_violations({path.relative_to(root).as_posix(): path.read_text(errors="replace")
+                             for sources in folders.values() for path in sources})
     return files, out
 
 
@@ -303,13 +324,33 @@ def self_test():
         found = check_one(name, text)
         if found:
             sys.exit(f"self-test: {name} should pass, found {found}")
+    self_test_classes()
+
+
+def self_test_classes():
+    three = {f"src/fs/data/{name}.cc": f"void A::{name}() {{}}\n" for name in "abc"}
+    members = ("A::A(int x) {}", "A::~A() = default;", "Result<B::C> A::d() {", "void A::Impl::d() {",
+               "bool A::operator==(const A& a) const {", "std::function<void(int)> A::d() {", "B::C\nA::d() {")
+    others = ("A::C B::d() {", "int d() { return A::a(); }", "void d() {\n  A::a();\n}", "const int x = A::a();",
+              "static_assert(A::a());", "// void A::d() {", "namespace other {\nvoid A::d() {")
+    fourth = [("src/fs/open/d.cc", text, text in members) for text in members + others]
+    fourth += [(name, "void A::d() {", False) for name in ("src/fs/d_test.cc", "src/cluster/d.cc")]
+    for name, text, breaks in fourth:
+        found = check_files({**three, name: text})
+        if any("classes" in f for f in found) != breaks:
+            sys.exit(f"self-test: {text!r} in {name} should {'break' if breaks else 'pass'} 'classes', found {found}")
 
 
 def check_one(name, text):
+    return check_files({name: text})
+
+
+def check_files(texts):
     with tempfile.TemporaryDirectory() as d:
-        path = pathlib.Path(d) / name
-        path.parent.mkdir(parents=True)
-        path.write_text(text)
+        for name, text in texts.items():
+            path = pathlib.Path(d) / name
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_text(text)
         return check(pathlib.Path(d))[1]
 
 
