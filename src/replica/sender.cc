@@ -64,7 +64,7 @@ Result<SendReport> Sender::preview(const wire::Open& open, bool with_snapshots) 
   if (const auto* base = find_snapshot(site_.snapshots(), ready_.base))
     report_.base = base->record.name;
   ETCFS_CHECK(await_done());
-  note_removed_here(ready_.link);
+  note_removed_here(ready_.link, kept_history(ready_.link));
   ETCFS_TRY(const Snapshots wanted, with_snapshots ? wanted_snapshots() : Snapshots());
   for (const meta::SnapshotInfo& snapshot : wanted) report_.carried.push_back(snapshot.record.name);
   return std::move(report_);
@@ -311,8 +311,7 @@ std::set<SnapshotId> Sender::kept_history(std::uint64_t link) const {
   return kept;
 }
 
-void Sender::note_removed_here(std::uint64_t link) {
-  const std::set<SnapshotId> kept = kept_history(link);
+void Sender::note_removed_here(std::uint64_t link, const std::set<SnapshotId>& kept) {
   for (const meta::SnapshotInfo& snapshot : site_.snapshots())
     if (const meta::Snapshot& record = snapshot.record;
         record.replica->link == link && record.is_received() && !kept.contains(snapshot.id) &&
@@ -322,7 +321,7 @@ void Sender::note_removed_here(std::uint64_t link) {
 
 Result<void> Sender::drop_all_but(const meta::ReplicaMark& sent) {
   const std::set<SnapshotId> kept = kept_history(sent.link);
-  note_removed_here(sent.link);
+  note_removed_here(sent.link, kept);
   for (const meta::SnapshotInfo& other : site_.snapshots())
     if (kept.contains(other.id) && other.record.holds.contains(meta::kReplicationHold))
       ETCFS_CHECK(site_.release(other));

@@ -51,7 +51,7 @@ class Sender {
   Result<void> end_run(meta::replication::Finish finish);
   Result<void> await_done();
   std::set<SnapshotId> kept_history(std::uint64_t link) const;
-  void note_removed_here(std::uint64_t link);
+  void note_removed_here(std::uint64_t link, const std::set<SnapshotId>& kept);
   Result<void> drop_all_but(const meta::ReplicaMark& sent);
   Result<void> confirm(const meta::SnapshotInfo& snapshot);
   Result<void> drop(const Site::Unwanted& unwanted);

@@ -163,9 +163,7 @@ Result<std::vector<SnapshotId>> Catalog::live_snapshots(VolumeId lineage, std::s
                                                         Revision at, NameMatch match) const {
   std::vector<SnapshotId> ids;
   const auto take = [&](const VolumeKey& key, const KeyValue& stored) -> Result<void> {
-    if (!name.empty() &&
-        (match == NameMatch::kWhole ? key.name != name : !key.name.starts_with(name)))
-      return {};
+    if (!name.empty() && match == NameMatch::kWhole && key.name != name) return {};
     ETCFS_TRY(const std::uint64_t id, meta::decode_number(stored.value));
     ids.push_back(SnapshotId{id});
     return {};

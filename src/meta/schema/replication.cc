@@ -1,7 +1,5 @@
 #include "meta/schema/replication.h"
 
-#include <algorithm>
-
 #include "replication.pb.h"
 
 namespace etcfs::meta::replication {
