@@ -2,23 +2,25 @@
  * (docs/architecture/kernel-caches.md, "Blocked expiry"; src/fs/kernel/stale_names.h).
  *
  * Shows: a path walk that starts after another node has changed a name never uses the cached one (I6).
- * Abstraction: one node, one directory and one cached name. One thread holds the kernel's lock on the
- * directory and waits for the cluster, in a CREATE or in a RENAME of that name. It may send a GETATTR
- * under that lock. The serving process may restart once.
+ * Abstraction: one node, two directories and one cached name. One thread holds the kernel's locks on
+ * them and waits for the cluster, in a CREATE or in a RENAME of that name. It may send a GETATTR under
+ * that lock. The serving process may restart once.
  *
  * passes: AS_DESIGNED              the protocol
  * fails:  GETATTR_NOT_HELD         GETATTR is answered while the expiry is outstanding
  * fails:  ATTRIBUTES_KEPT          the release does not invalidate the directory's attributes
  * fails:  LOOKUP_CACHES            a LOOKUP of the directory lets the kernel cache its attributes
- * fails:  RENAME_NOT_HELD          a RENAME moves the stale name to another directory
+ * fails:  TARGET_NOT_LISTED        a RENAME moves the stale name to a directory whose GETATTRs are answered
+ * fails:  TARGET_ATTRIBUTES_KEPT   or to one whose attributes stay cached
  * fails:  RENAME_NOT_FOLLOWED      the expiry misses the new name of a RENAME within the directory
  * fails:  NOT_JOURNALED            a restarted process does not know of the outstanding expiry
  */
 
 /* The kernel. */
-mtype = { kNone, kOriginal, kMoved };
+mtype = { kNone, kOriginal, kMoved, kElsewhere };
 mtype name = kOriginal;         /* where it caches the dentry */
 bool attributes = true;         /* of the directory */
+bool target_attributes = true;  /* of the other one */
 bool directory_locked = true;
 
 /* The daemon. */
@@ -27,6 +29,8 @@ bool listed;                    /* in StaleNames */
 bool expiring;                  /* a thread of this process waits to expire the name */
 
 bool following;                 /* it will expire the moved name too */
+
+bool target_listed, target_expiring;
 
 bool name_changed;              /* by another node */
 
@@ -42,7 +46,8 @@ active proctype Walk() {
 end:
   do
   :: atomic { if :: attributes :: !attributes -> getattr() fi; changed_before = name_changed };
-     atomic { assert(name == kNone || !changed_before); changed_before = false }
+     atomic { assert(name == kNone || name == kElsewhere || !changed_before); changed_before = false }
+  :: atomic { !directory_locked && (target_attributes || !target_listed) -> assert(name != kElsewhere) }
 #ifdef LOOKUP_CACHES
   :: atomic { held && name_changed -> attributes = true }
 #else
@@ -61,11 +66,15 @@ active proctype BlockedCall() {
        following = expiring;
 #endif
        if :: name == kOriginal -> name = kMoved :: else fi }
-  :: atomic {
-#ifndef RENAME_NOT_HELD
-       !listed;
+  :: atomic { listed ->                /* a RENAME into the other directory */
+#ifndef TARGET_NOT_LISTED
+       target_listed = true;
 #endif
-       if :: name == kOriginal -> name = kMoved :: else fi }
+       target_expiring = true };
+#ifndef TARGET_ATTRIBUTES_KEPT
+     target_attributes = false;
+#endif
+     atomic { if :: name == kOriginal -> name = kElsewhere :: else fi }
   fi;
   directory_locked = false
 }
@@ -87,9 +96,16 @@ end:
     expiring = false; listed = false }
 }
 
+active proctype TargetExpiry() {
+end:
+  atomic { target_expiring && !directory_locked ->
+    if :: name == kElsewhere -> name = kNone :: else fi;
+    target_listed = false }
+}
+
 active proctype Timeout() {
   name_changed;
-  atomic { name = kNone; listed = false; expiring = false }
+  atomic { name = kNone; listed = false; expiring = false; target_listed = false }
 }
 
 active proctype Restart() {

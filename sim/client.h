@@ -94,6 +94,8 @@ class Client {
   Op make(OpKind kind, Ino ino, std::string name = {}) const;
 
   bool close_file(Ino ino);
+  Ino shared_directory();
+  bool forwardable_directory_step(Ino directory);
   bool forwardable_step();
   bool forwardable_io();
   bool births();

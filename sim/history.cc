@@ -25,8 +25,8 @@ Record& History::call(Op op) {
   events_.push_back({Event::Type::kCall, &record, record.op.node, {}});
   record.called = events_.size();
   const OpKind kind = record.op.kind;
-  if (forwarding_ && (kind == OpKind::kCreate || kind == OpKind::kUnlink ||
-                      kind == OpKind::kRename || kind == OpKind::kWrite))
+  if (forwarding_ && (ModelFs::changes_names(record.op) || kind == OpKind::kWrite ||
+                      (kind == OpKind::kSetattr && record.op.ino.is_directory())))
     under_way_.insert(&record);
   mix(to_string(record.op));
   if (observer_) observer_(record);

@@ -28,7 +28,8 @@ SimReport run_workload(const SimOptions& options) {
   const ClusterOptions setup{.seed = options.seed,
                              .device_bytes = (64 + random.below(192)) * kMiB,
                              .in_place = random.below(3) == 0,
-                             .verbose = options.verbose};
+                             .verbose = options.verbose,
+                             .random_tuning = true};
   const auto script = [&](Cluster& cluster) {
     if (options.workload == "contention")
       run_contention(cluster, random_contention_plan(nodes), 500us * (1 << random.below(8)));

@@ -315,16 +315,43 @@ bool Client::forwardable_io() {
   return alive(run(op));
 }
 
-// In the root, or in the subdirectory "a" if there is one.
+// The root, or the subdirectory "a" if there is one.
+Ino Client::shared_directory() {
+  const Ino directory = pick(50) ? find_child(kRootIno, "a").value_or(Ino{}) : Ino{};
+  return directory != Ino{} && directory.is_directory() ? directory : kRootIno;
+}
+
+// The lookups and GETATTRs follow each other closely enough for attribute leases.
+bool Client::forwardable_directory_step(Ino directory) {
+  if (pick(30)) return alive(run(make(OpKind::kReaddir, directory)));
+  if (pick(80)) {
+    const std::string name = random_name();
+    for (std::uint64_t n = 1 + random_.below(4); n > 0 && alive_; n--) {
+      const Ino child = find_child(directory, name).value_or(Ino{});
+      (void)run(make(OpKind::kGetattr, child == Ino{} || pick(40) ? directory : child));
+    }
+    return alive_;
+  }
+  Op op = make(OpKind::kSetattr, directory);
+  op.set.mode = 0700 + static_cast<std::uint32_t>(random_.below(64));
+  return alive(run(op));
+}
+
 bool Client::forwardable_step() {
   if (!open_.empty() && pick(40)) return forwardable_io();
-  Ino directory = pick(50) ? find_child(kRootIno, "a").value_or(Ino{}) : Ino{};
-  if (directory == Ino{} || !directory.is_directory()) directory = kRootIno;
+  const Ino directory = shared_directory();
+  if (pick(20)) return forwardable_directory_step(directory);
   Op op = make(OpKind::kCreate, directory, random_name());
   const std::optional<Ino> child = find_child(directory, op.name);
-  if (!child || (*child != Ino{} && child->is_directory())) return alive_;
+  if (!child) return alive_;
   const std::uint64_t n = random_.below(10);
-  if (*child == Ino{}) {
+  if (*child == Ino{} && (n == 0 || (op.name == "a" && directory == kRootIno))) {
+    op.kind = OpKind::kMkdir;
+    op.mode = 0755;
+  } else if (*child != Ino{} && child->is_directory()) {
+    if (op.name == "a" && n > 0) return alive_;
+    op.kind = OpKind::kRmdir;
+  } else if (*child == Ino{}) {
     op.mode = 0644;
     op.flags = pick(70) ? O_WRONLY : O_RDWR;
     if (pick(50)) op.flags |= O_EXCL;
@@ -332,10 +359,12 @@ bool Client::forwardable_step() {
     op.kind = OpKind::kUnlink;
   } else if (n < 4) {
     op.kind = OpKind::kRename;
-    op.ino2 = directory;
+    if (pick(25)) op = make(OpKind::kLink, *child);
+    op.ino2 = shared_directory();
     op.name2 = random_name();
-    if (pick(20)) op.rename = fs::RenameMode::kNoReplace;
-    victims_ = {*child, find_child(directory, op.name2).value_or(Ino{})};
+    if (op.kind == OpKind::kRename && pick(30))
+      op.rename = pick(50) ? fs::RenameMode::kNoReplace : fs::RenameMode::kExchange;
+    victims_ = {*child, find_child(op.ino2, op.name2).value_or(Ino{})};
   } else {
     const auto attr = run(make(OpKind::kGetattr, *child));
     if (!attr || attr->error || !S_ISREG(attr->attr->mode) || n < 5) return alive_;

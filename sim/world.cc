@@ -14,6 +14,7 @@
 #include "cluster/reservation_agent.h"
 #include "meta/schema/features.h"
 #include "sim/host/mkfs.h"
+#include "sim/host/tuning.h"
 
 namespace etcfs::sim {
 namespace {
@@ -32,9 +33,14 @@ constexpr std::uint64_t kArenaBlocks = 4096;  // 16 MiB
 // Every revision of etcd is checked (I1), and what is appended together often does not commit
 // together.
 constexpr bool closely(std::uint64_t seed) { return seed % 16 == 6; }
-// Nodes forward whenever they can, and most operations are of the kinds that allow it.
+// Most operations are of the kinds that can be forwarded.
 bool forwards(const SimOptions& options) {
   return options.forwarding || (options.seed / 2 % 4 == 2 && options.seed % 6 != 5);
+}
+// Half of those runs forward whenever they can. Most others have the shipped policy.
+cluster::SharingMode sharing_mode(const SimOptions& options) {
+  if (forwards(options) && (options.forwarding || options.seed / 8 % 2 == 0)) return cluster::SharingMode::kForward;
+  return !forwards(options) && options.seed / 8 % 4 == 0 ? cluster::SharingMode::kMove : cluster::SharingMode::kAutomatic;
 }
 // Longer than everything that may rightly take long: TTL, late replies, a dead node's locks.
 constexpr Nanos kStuckAfter = std::chrono::seconds(120);
@@ -76,7 +82,7 @@ World::World(rt::Runtime& runtime, const SimOptions& options)
     kv_options_.lose_reply = static_cast<unsigned>(below(100));
     kv_options_.late = static_cast<unsigned>(below(50));
   }
-  if (forwards(options_)) history_.allow_forwarding();
+  if (sharing_mode(options_) != cluster::SharingMode::kMove) history_.allow_forwarding();
   history_.observe([this](const Record& record) { check_operation(record); });
   etcd_.set_observer([this](const meta::WatchEvent& event) {
     epoch_raised(event);
@@ -191,8 +197,9 @@ void World::configure(const Slot& slot, daemon::NodeConfig& config) const {
                                          .read_data = options_.seed % 5 == 0,
                                          .page_keys = options_.seed % 2 == 1 ? 4U : 500U,
                                          .checkpoint_interval = 100ms};
-  config.fs.bytes_per_answer = 1;  // even small files answer queries
-  config.fs.forwarding = forwards(options_) ? fs::Forwarding::kEager : fs::Forwarding::kOff;
+  draw_tuning(options_.seed, config);
+  config.locks.sharing.bytes_per_answer = 1;  // even small files answer queries
+  config.locks.sharing.mode = sharing_mode(options_);
   if (tiny(options_.seed)) config.fs.dirty_age = 10ms;
   if (options_.seed % 3 == 1) config.fs.step_changes = 1 + options_.seed % 4;
   if (options_.seed % 7 < 3) config.fs.clusters = {.min_file_bytes = 0, .outside_volumes = 4};

@@ -22,6 +22,12 @@ class SimInodeTable {
     ++inodes_[ino].lookups;
     ++inodes_[ino].users;
   }
+  // A path walk has found a cached name. False if the inode has been evicted, and the name with it.
+  bool use(Ino ino) {
+    const auto it = inodes_.find(ino);
+    if (it != inodes_.end()) ++it->second.users;
+    return it != inodes_.end();
+  }
   // The inode stays cached under its name; after a local unlink, evict() follows.
   void put(Ino ino) { --inodes_.at(ino).users; }
   bool contains(Ino ino) const { return inodes_.contains(ino); }

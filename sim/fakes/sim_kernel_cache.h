@@ -60,8 +60,13 @@ class SimKernelCache final : public fs::KernelCache {
   bool only_inspects(std::int32_t pid) const override {
     return !renaming_.contains(pid) && !opening_.contains(pid);
   }
+  bool only_checks_permissions(std::int32_t pid) const override { return checking_.contains(pid); }
+  bool checks_target_directory(std::int32_t pid) const override {
+    return checking_.contains(pid) && checking_.at(pid);
+  }
   bool maps_direct() const override { return true; }
 
+  void set_latency(Nanos most) { options_.latency_max = most; }
   SimInodeTable& inodes() { return inodes_; }
 
   // --- what was asked of it, for unit tests
@@ -149,11 +154,18 @@ class SimKernelCache final : public fs::KernelCache {
   // Around a LOOKUP of a thread that will keep a reference to the inode.
   void begin_open(std::int32_t pid) { opening_.insert(pid); }
   void end_open(std::int32_t pid) { opening_.erase(pid); }
+  void begin_permission_check(std::int32_t pid, bool of_target = false) { checking_[pid] = of_target; }
+  void end_permission_check(std::int32_t pid) { checking_.erase(pid); }
   void begin_rename(std::int32_t pid, LookupStep step) { renaming_[pid] = step; }
   void end_rename(std::int32_t pid) { renaming_.erase(pid); }
 
   void forget_name(Ino parent, const std::string& name);
   void forget_names(Ino parent);
+  // As a rename does. The name keeps its timeout.
+  void move_name(Ino parent, const std::string& name, Ino new_parent, const std::string& new_name) {
+    names_.erase({new_parent, new_name});
+    if (auto moved = names_.extract({parent, name})) names_[{new_parent, new_name}] = moved.mapped();
+  }
   void forget_attr(Ino ino) { attrs_.erase(ino); }
   void forget_pages(Ino ino) { pages_.erase(ino); }
   void forget_listing(Ino ino) { listings_.erase(ino); }
@@ -192,6 +204,7 @@ class SimKernelCache final : public fs::KernelCache {
   std::function<Result<fs::AttrReply>(Ino)> answer_;
   std::map<std::int32_t, LookupStep> renaming_;
   std::set<std::int32_t> opening_;
+  std::map<std::int32_t, bool> checking_;
   std::set<std::pair<Ino, std::uint64_t>> dirty_, under_writeback_;  // by page
   std::multiset<Ino> truncating_;
   SendPage send_page_;

@@ -143,7 +143,10 @@ std::optional<R> SimKv::send(std::function<R(SimKvServer&)> serve, SimFault faul
           R reply = serve(server);
           if (fault != SimFault::kNone) return;
           if (server.bytes_read() - read_before > link->options.largest_reply) return;
-          rt::sleep_for(link->latency(server.runtime()) + link->options.reply_delay);
+          const std::uint64_t read = server.bytes_read() - read_before;
+          rt::sleep_for(link->latency(server.runtime()) + link->options.reply_delay +
+                        link->options.time_per_kib * read / kKiB);
+          if (const auto hook = link->options.on_reply) hook(read);
           if (link->partitioned) return;
           call->reply = std::move(reply);
           call->arrived.notify_all();
@@ -181,6 +184,9 @@ TxnOutcome SimKv::txn(const meta::Txn& txn, Time deadline) {
     planned_.erase(planned);
   }
   if (message_bytes(txn) > link_->options.largest_request) fault = SimFault::kLoseRequest;
+  const auto writes = [](const meta::KvOp& op) { return !std::holds_alternative<meta::RangeOp>(op); };
+  if (const Nanos time = link_->options.commit_time; time > Nanos{} && std::ranges::any_of(txn.success, writes))
+    rt::sleep_for(time * 3 / 4 + Nanos(server_.runtime().random_below(time.count() / 2)));
   auto reply = send<TxnOutcome>([txn](SimKvServer& s) { return s.txn(txn); }, fault, deadline);
   if (reply) return *std::move(reply);
   TxnOutcome unknown;

@@ -171,6 +171,9 @@ struct SimKvOptions {
   Nanos request_delay{}, reply_delay{};
   std::size_t largest_request = SIZE_MAX, largest_reply = SIZE_MAX;  // in keys and values
   bool watches_stall = false;
+  Nanos commit_time{};                     // that etcd takes for a transaction that may write
+  Nanos time_per_kib{};                    // that etcd takes to read keys and values
+  std::function<void(std::size_t)> on_reply;  // with the bytes read; may block, and so delay it
 };
 
 class SimKv final : public meta::Kv {

@@ -9,11 +9,11 @@ namespace {
 
 std::uint64_t network_random(std::uint64_t n) { return rt::Runtime::current().random_below(n); }
 
-Nanos one_way_latency() {
-  return SimNetwork::kLatency / 2 + Nanos(network_random(SimNetwork::kLatency.count()));
-}
-
 }  // namespace
+
+Nanos SimNetwork::one_way_latency() const {
+  return latency / 2 + Nanos(network_random(latency.count()));
+}
 
 SimNetworkFaults SimNetworkFaults::random() {
   if (network_random(3) == 0) return {};
@@ -60,7 +60,7 @@ class SimNetwork::End final : public peer::Link {
     if (fault == SimFrameFault::kReset)
       for (Pipe* pipe : {in_.get(), out_.get()}) pipe->abort();
     if (out_->silent || out_->ended) return;
-    Time arrives = rt::now() + one_way_latency();
+    Time arrives = rt::now() + network_.one_way_latency();
     if (fault == SimFrameFault::kLate)
       arrives += Nanos(network_random(network_.faults_[out_->from].late_max.count()));
     for (int copies = fault == SimFrameFault::kRepeat ? 2 : 1; copies > 0; copies--) {
@@ -83,6 +83,7 @@ class SimNetwork::End final : public peer::Link {
         received_ = std::move(in.segments.front().bytes);
         in.segments.pop_front();
         in.bytes -= received_.size();
+        if (network_.on_arrival) network_.on_arrival(in.to);
         return received_;
       }
     }
@@ -124,7 +125,7 @@ class SimNetwork::Port final : public peer::Transport {
   // A handshake needs both directions, and the other process must run.
   Result<std::unique_ptr<peer::Link>> connect(const std::string& address, Time deadline) override {
     const std::string host = address.substr(0, address.rfind(':'));
-    rt::sleep_for(4 * one_way_latency());
+    rt::sleep_for(4 * network_.one_way_latency());
     if (network_.blocked(host_, host) || network_.blocked(host, host_) ||
         network_.powered_off_.contains(host)) {
       rt::sleep_until(deadline);

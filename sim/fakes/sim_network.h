@@ -36,8 +36,6 @@ struct SimNetworkFaults {
 
 class SimNetwork {
  public:
-  static constexpr Nanos kLatency = 40us;  // of one way, on average
-
   SimNetwork() = default;
   SimNetwork(const SimNetwork&) = delete;
 
@@ -58,6 +56,10 @@ class SimNetwork {
   std::function<SimFrameFault(const std::string& from, const std::string& to, const peer::Frame&)>
       on_frame;
 
+  // Runs in the receiver's fiber before it gets a segment. May block.
+  std::function<void(const std::string& host)> on_arrival;
+  Nanos latency = 40us;  // of one way, on average
+
   std::size_t frames() const { return frames_; }
   std::size_t requests() const { return requests_; }
   const std::map<std::string, std::size_t>& faults() const { return fault_counts_; }  // by kind
@@ -67,6 +69,7 @@ class SimNetwork {
   class End;
   class Port;
 
+  Nanos one_way_latency() const;
   bool blocked(const std::string& from, const std::string& to) const;
   std::shared_ptr<Pipe> make_pipe(const std::string& from, const std::string& to);
   void for_each_pipe(const std::function<void(Pipe&)>& visit);

@@ -33,6 +33,7 @@ struct ClusterOptions {
   bool verbose = false;
   std::function<void(daemon::NodeConfig&)> configure;  // applied to every node
   std::uint64_t etcd_quota = 0;  // if set, the alarm NOSPACE fails the scenario
+  bool random_tuning = false;    // see draw_tuning(); `configure` follows it
 };
 
 struct ScenarioReport {

@@ -312,11 +312,13 @@ ScenarioReport run_fences(std::uint64_t seed, bool verbose) {
       .rejoin = true,
       .operation_limit = 300s,
       .verbose = verbose,
-      .configure = [seed](daemon::NodeConfig& config) {
-        config.locks.in_place_grace = 1s;
-        if (seed % 5 < 2) config.fs.dirty_age = 100ms;
-        if (seed % 7 == 0) config.fs.step_changes = 1;
-      }};
+      .configure =
+          [seed](daemon::NodeConfig& config) {
+            config.locks.in_place_grace = 1s;
+            if (seed % 5 < 2) config.fs.dirty_age = 100ms;
+            if (seed % 7 == 0) config.fs.step_changes = 1;
+          },
+      .random_tuning = true};
   return Cluster::run(options, [shared](Cluster& cluster) { Fences(cluster).run(shared); });
 }
 

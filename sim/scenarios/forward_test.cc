@@ -202,7 +202,9 @@ TEST(Forwarding, ALateRequestIsNotExecutedInAnotherTenure) {
     ASSERT_EQ(s.append("line\n"), 0);
     s.cluster.network().on_frame = {};
     ASSERT_EQ(meta::decode_forward_request(late)->kind, ForwardKind::kWrite);
-    (void)s.sender->list("");
+    ASSERT_EQ(s.sender->mkdir("sub"), 0);
+    ASSERT_EQ(s.sender->rename("sub", "renamed"), 0);  // takes the lock
+    rt::sleep_for(100ms);
     ASSERT_TRUE(s.is_forwarded());
     s.sender->call("late request", [&] {
       const peer::PeerId server{s.server->host().name(), s.server->node().epoch()};

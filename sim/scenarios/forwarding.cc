@@ -50,7 +50,7 @@ class Workload {
   void run();
 
   Cluster& cluster() { return cluster_; }
-  Ino directory, log;
+  Ino directory, spool, log;
   std::set<std::string> synced;  // lines of the log
   std::array<FileCounter, kCounters> counters;
   void check_counter(const FileCounter& counter, const std::string& data);
@@ -82,15 +82,23 @@ class Worker {
     epochs_ = member_.epochs;
     const std::string unique = fmt::format("{}.{}", name_, ++serial_);
     const std::string hot = fmt::format("hot{}", random_below(kHotFiles));
-    switch (random_below(6)) {
+    switch (random_below(9)) {
       case 0:
         return append(padded_line(unique));
       case 1:
-        return (void)(create(unique) && rename(unique, unique + "b") && unlink(unique + "b"));
+        return (void)(create(unique) &&
+                      rename({w_.directory, unique}, {w_.directory, unique + "b"}) &&
+                      unlink(unique + "b"));
       case 2:
-        return (void)(create(unique) && rename(unique, hot));
+        return (void)(create(unique) && rename({w_.directory, unique}, {w_.directory, hot}));
       case 3:
-        return read(hot);
+        return read({w_.directory, hot});
+      case 4:
+        return deliver(unique);
+      case 5:
+        return use_subdirectory(unique);
+      case 6:
+        return link(unique);
       default:
         return use_counter(w_.counters.at(random_below(kCounters)), random_below(3) > 0);
     }
@@ -165,29 +173,85 @@ class Worker {
     close();
     return done;
   }
-  bool rename(const std::string& from, const std::string& to) {
+  bool rename(fs::Place from, fs::Place to) {
     member_.renames++;
-    const bool done = call("rename " + from, [&](const fs::Caller& caller) {
-      return fs().rename(caller, w_.directory, from, w_.directory, to, fs::RenameMode::kReplace);
+    const bool done = call(fmt::format("rename {}", from.name), [&](const fs::Caller& caller) {
+      return fs().rename(caller, from.parent, from.name, to.parent, to.name,
+                         fs::RenameMode::kReplace);
     });
     member_.renames--;
     return done;
   }
-  bool unlink(const std::string& name) {
-    return call("unlink " + name,
-                [&](const fs::Caller& caller) { return fs().unlink(caller, w_.directory, name); });
+  bool unlink(const std::string& name, Ino parent = {}) {
+    return call("unlink " + name, [&](const fs::Caller& caller) {
+      return fs().unlink(caller, parent == Ino{} ? w_.directory : parent, name);
+    });
+  }
+
+  // A change that took effect twice would fail with EEXIST or ENOENT.
+  void deliver(const std::string& name) {
+    if (!create(name) || !rename({w_.directory, name}, {w_.spool, name})) return;
+    bool listed = false;
+    const auto list = [&](const fs::Caller&) -> Result<void> {
+      for (std::uint64_t offset = 0, before = 1; offset != std::exchange(before, offset);) {
+        const auto take = [&](const fs::DirItem& item) {
+          listed = listed || item.name == name;
+          offset = item.next_offset;
+          return true;
+        };
+        ETCFS_CHECK(fs().readdir(w_.spool, 0, offset, false, take));
+      }
+      return {};
+    };
+    if (!call("list", list)) return;
+    if (!listed) w_.cluster().fail("a listing lacks " + name);
+    if (random_below(3) > 0) return (void)unlink(name, w_.spool);
+    if (rename({w_.spool, name}, {w_.spool, "latest"})) read({w_.spool, "latest"});
+  }
+  void use_subdirectory(const std::string& name) {
+    Ino made;
+    const auto mkdir = [&](const fs::Caller& caller) -> Result<void> {
+      ETCFS_TRY(const fs::Entry entry, fs().mkdir(caller, w_.directory, name, 0755));
+      made = entry.ino;
+      return {};
+    };
+    const auto replay = [&](const fs::Effect& effect) -> Result<void> {
+      made = effect.ino;
+      return {};
+    };
+    const auto symlink = [&](const fs::Caller& caller) -> Result<void> {
+      ETCFS_CHECK(fs().symlink(caller, made, "out", "target"));
+      return {};
+    };
+    (void)(call("mkdir " + name, mkdir, replay) && call("symlink", symlink) &&
+           unlink("out", made) && call("rmdir " + name, [&](const fs::Caller& caller) {
+             return fs().rmdir(caller, w_.directory, name);
+           }));
+  }
+  void link(const std::string& name) {
+    const auto body = [&](const fs::Caller& caller) -> Result<void> {
+      ETCFS_TRY(const fs::Entry entry, fs().link(caller, ino_, w_.spool, name));
+      if (entry.attr.nlink != 2) w_.cluster().fail("a wrong link count of " + name);
+      return {};
+    };
+    if (!create(name)) return;
+    member_.renames++;
+    const bool linked = call("link " + name, body);
+    member_.renames--;
+    (void)(linked && unlink(name) && unlink(name, w_.spool));
   }
 
   // Other processes replace the file between any two of these calls.
-  void read(const std::string& name) {
+  void read(fs::Place place) {
+    const std::string name(place.name);
     Ino found;
     unsigned exits = 0;
     SimInodeTable& inodes = member_.mount->kernel().inodes();
     const auto lookup = [&](const fs::Caller& caller) -> Result<void> {
-      ETCFS_TRY(const fs::Entry entry, fs().lookup(caller, w_.directory, name));
+      ETCFS_TRY(const fs::Entry entry, fs().lookup(caller, place.parent, name));
       found = entry.ino;
       exits = member_.mount->host().exits();
-      fs().add_reference(found, w_.directory);
+      fs().add_reference(found, place.parent);
       inodes.get(found);
       return {};
     };
@@ -417,6 +481,8 @@ void Workload::run() {
     start(members_.emplace_back(), fmt::format("node{}", n));
   Mount& first = *members_.front().mount;
   cluster_.require(first.mkdir("d"), "mkdir");
+  cluster_.require(first.mkdir("spool"), "mkdir");
+  spool = first.stat("spool").ino;
   first.put("d/log", "");
   for (std::size_t i = 0; i < kHotFiles; ++i) {
     const std::string path = fmt::format("d/hot{}", i);
@@ -464,7 +530,7 @@ ClusterOptions forwarding_options(std::uint64_t seed) {
           .journal = true,
           .operation_limit = 60s,
           .configure = [](daemon::NodeConfig& config) {
-            config.fs.forwarding = fs::Forwarding::kEager;
+            config.locks.sharing.mode = cluster::SharingMode::kForward;
             config.locks.in_place_grace = 1s;
           }};
 }
@@ -496,6 +562,12 @@ ScenarioReport run_forwarding(std::uint64_t seed, bool verbose) {
   ClusterOptions options = forwarding_options(seed);
   options.in_place = seed % 4 == 3;
   options.verbose = verbose;
+  options.random_tuning = true;
+  if (seed % 3 == 0)
+    options.configure = [forced = options.configure](daemon::NodeConfig& config) {
+      forced(config);
+      config.locks.sharing.mode = cluster::SharingMode::kAutomatic;
+    };
   return Cluster::run(options, [](Cluster& cluster) { Workload(cluster).run(); });
 }
 

@@ -1,5 +1,6 @@
 // What a lock handoff costs and carries when several nodes use one directory or tree.
 #include "daemon/node.h"
+#include "fs/lifecycle/request_context.h"
 #include "sim/fakes/sim_kernel_cache.h"
 #include "sim/fakes/sim_kv.h"
 #include "sim/scenarios/fixture.h"
@@ -25,8 +26,9 @@ class CommitCounter {
 
 // Forwarding would replace the handoffs that a test counts.
 ClusterOptions with_handoffs() {
-  return {
-      .configure = [](daemon::NodeConfig& config) { config.fs.forwarding = fs::Forwarding::kOff; }};
+  return {.configure = [](daemon::NodeConfig& config) {
+    config.locks.sharing.mode = cluster::SharingMode::kMove;
+  }};
 }
 
 std::string numbered(const std::string& prefix, int number) {
@@ -210,12 +212,40 @@ TEST(Handoff, SimultaneousCreatesDoNotWaitForNameTimeouts) {
   });
 }
 
+// The kernel moves the stale name into another directory, whose attributes it has cached.
+void expect_followed_rename(Mount& node, Ino target) {
+  const SimKernelCache::DirectoryLock lock(node.kernel(), target, {});
+  node.kernel().took_attr(node.fs().getattr(target)->attr, 1s);
+  const Time begin = rt::now();
+  EXPECT_TRUE(node.fs().rename({}, kRootIno, "old", target, "new", fs::RenameMode::kReplace));
+  EXPECT_LT(rt::now() - begin, 300ms);
+  node.kernel().move_name(kRootIno, "old", target, "new");
+  EXPECT_FALSE(node.kernel().find_attr(target));
+  node.spawn([&node, target] {
+    EXPECT_TRUE(node.fs().getattr(target));
+    EXPECT_FALSE(node.kernel().find_name(target, "new"));
+  });
+  rt::sleep_for(20ms);
+}
+
+// The call that holds the kernel's lock checks the directory's permissions.
+void expect_prompt_check(Mount& node) {
+  constexpr std::int32_t kThread = 7;
+  const fs::RequestContext context;
+  node.fs().asked_by(kThread);
+  node.kernel().begin_permission_check(kThread, /*of_target=*/true);
+  const Time begin = rt::now();
+  EXPECT_EQ(node.fs().getattr(kRootIno)->attr_timeout, Nanos{0});
+  EXPECT_LT(rt::now() - begin, 100ms);
+}
+
 TEST(Handoff, NoWalkOrRenameReachesAStaleName) {
-  for (const std::string_view call : {"getattr", "rename", "rename here"}) {
+  for (const std::string_view call : {"getattr", "check", "rename", "rename here"}) {
     SCOPED_TRACE(call);
     scenario({}, [&](Cluster& cluster) {
       Mount &a = cluster.mount("a"), &b = cluster.mount("b");
       ASSERT_EQ(a.mkdir("d"), 0);
+      const Ino subdirectory = a.stat("d").ino;
       Mount* winner = nullptr;
       bool checked = false;
       race_under_kernel_lock(a, b, [&](Mount& node) {
@@ -234,9 +264,12 @@ TEST(Handoff, NoWalkOrRenameReachesAStaleName) {
             EXPECT_TRUE(node.fs().getattr(kRootIno));
             EXPECT_FALSE(node.kernel().find_name(kRootIno, "new"));
           });
+        } else if (call == "rename") {
+          expect_followed_rename(node, subdirectory);
+        } else if (call == "check") {
+          expect_prompt_check(node);
         } else {
-          EXPECT_TRUE(call == "rename" ? node.rename("old", "d/new") == 0
-                                       : bool(node.fs().getattr(kRootIno)));
+          EXPECT_TRUE(node.fs().getattr(kRootIno));
           EXPECT_FALSE(node.kernel().find_name(kRootIno, "old"));
         }
         checked = true;

@@ -178,7 +178,7 @@ TEST(LockMaster, ACallCostsOneRequestAndAGrantAnother) {
                   meta::decode_lock_call(frame.payload)->kind != meta::LockCall::Kind::kPing;
       return SimFrameFault::kNone;
     };
-    rt::sleep_for(200ms);
+    rt::sleep_for(800ms);  // the nodes publish their decisions on the directory
     t.count_commits();
     t.m.cycle(0, 50);
     EXPECT_EQ(requests, 0);

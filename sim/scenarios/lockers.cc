@@ -219,10 +219,12 @@ ScenarioReport run_lockers(std::uint64_t seed, bool verbose) {
                                .journal = true,
                                .operation_limit = 60s,
                                .verbose = verbose,
-                               .configure = [seed](daemon::NodeConfig& config) {
-                                 if (seed % 5 == 0 && config.name == "c")
-                                   config.peer_transport = nullptr;
-                               }};
+                               .configure =
+                                   [seed](daemon::NodeConfig& config) {
+                                     if (seed % 5 == 0 && config.name == "c")
+                                       config.peer_transport = nullptr;
+                                   },
+                               .random_tuning = true};
   return Cluster::run(options, [](Cluster& cluster) { Lockers(cluster).run(); });
 }
 

@@ -6,6 +6,7 @@
 #include "daemon/node.h"
 #include "fs/lifecycle/request_context.h"
 #include "sim/host/sim_host.h"
+#include "sim/host/tuning.h"
 #include "sim/scenarios/cluster.h"
 
 namespace etcfs::sim {
@@ -39,6 +40,7 @@ void Mount::begin_process() {
   const auto configure = [this, more = options.configure](daemon::NodeConfig& config) {
     joins_++;
     config.fs.processes = &processes_;
+    if (cluster_.options().random_tuning) draw_tuning(cluster_.options().seed, config);
     if (more) more(config);
   };
   host_->begin_process({.journal = options.journal, .configure = configure});

@@ -31,8 +31,10 @@ void deliver_and_collect(Mount& mount, const std::string& name) {
 
 // The scenario fails if one call exceeds its time limit.
 TEST(Progress, OfOperationsWithSeveralLocksWhileEtcdIsSlow) {
-  for (const auto forwarding : {fs::Forwarding::kOff, fs::Forwarding::kAutomatic}) {
-    const auto configure = [=](daemon::NodeConfig& config) { config.fs.forwarding = forwarding; };
+  for (const auto forwarding : {cluster::SharingMode::kMove, cluster::SharingMode::kAutomatic}) {
+    const auto configure = [=](daemon::NodeConfig& config) {
+      config.locks.sharing.mode = forwarding;
+    };
     scenario({.configure = configure}, [](Cluster& cluster) {
       Mount* nodes[] = {&cluster.mount("a"), &cluster.mount("b"), &cluster.mount("c")};
       for (const char* directory : {"tmp", "new", "cur"}) ASSERT_EQ(nodes[0]->mkdir(directory), 0);

@@ -177,7 +177,10 @@ TEST(Protocol, PartitionedNodeDropsPagesAndStopsAnswering) {
 
 // A lock on more files makes the inode cache incomplete while etcd still has the deleted inode.
 TEST(Protocol, UncommittedDeletionIsNotReloaded) {
-  const auto configure = [](daemon::NodeConfig& config) { config.locks.load_limit = 2; };
+  const auto configure = [](daemon::NodeConfig& config) {
+    config.locks.load_limit = 2;
+    config.locks.sharing.mode = cluster::SharingMode::kMove;
+  };
   scenario({.configure = configure}, [](Cluster& cluster) {
     Mount &a = cluster.mount("a"), &b = cluster.mount("b");
     ASSERT_EQ(a.mkdir("d"), 0);

@@ -216,8 +216,11 @@ TEST(SharedFile, FrequentStatsGetTheLock) {
 }
 
 TEST(SharedFile, NamesStayCachedBesideASlowWriterOnly) {
+  const auto configure = [](daemon::NodeConfig& c) {
+    c.locks.sharing.mode = cluster::SharingMode::kMove;
+  };
   for (const Nanos interval : {1000ms, 100ms, 10ms})
-    scenario({}, [&](Cluster& cluster) {
+    scenario({.configure = configure}, [&](Cluster& cluster) {
       Mount &a = cluster.mount("a"), &b = cluster.mount("b");
       a.put("page", "data");
       for (int change = 0; change < 10; ++change) {
@@ -239,7 +242,7 @@ struct Writers {
   std::array<Nanos, 2> pauses;
   Operate operate;
   int flags = O_RDWR;
-  fs::Forwarding forwarding = fs::Forwarding::kAutomatic;
+  cluster::SharingMode forwarding = cluster::SharingMode::kAutomatic;
 };
 struct Throughput {
   double per_second = 0;
@@ -250,7 +253,7 @@ struct Throughput {
 // A busy process is preempted for 2 ms every 100 operations or so.
 Throughput measure(unsigned nodes, const Writers& writers, std::uint64_t file_bytes = 0) {
   Throughput out;
-  const auto configure = [&](daemon::NodeConfig& c) { c.fs.forwarding = writers.forwarding; };
+  const auto configure = [&](daemon::NodeConfig& c) { c.locks.sharing.mode = writers.forwarding; };
   scenario({.configure = configure}, [&](Cluster& cluster) {
     Mount& a = cluster.mount("a");
     const std::array mounts{&a, nodes == 2 ? &cluster.mount("b") : &a};
@@ -319,7 +322,7 @@ TEST(SharedFile, PacedWriterWaitsNoLongerThanAnOrdinaryTurn) {
       return !done[me];
     };
     const Throughput two =
-        measure(2, {{5ms, other}, append, O_WRONLY | O_APPEND, fs::Forwarding::kOff});
+        measure(2, {{5ms, other}, append, O_WRONLY | O_APPEND, cluster::SharingMode::kMove});
     EXPECT_LT(two.longest[0], other == 5ms ? 8ms : 48ms);
     EXPECT_LT(two.longest[1], 8ms) << "the paced writer returns the lock at once";
   }

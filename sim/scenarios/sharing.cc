@@ -232,13 +232,14 @@ void share_one_file(Cluster& cluster) {
 
 ScenarioReport run_sharing(std::uint64_t seed, bool verbose) {
   const auto configure = [seed](daemon::NodeConfig& config) {
-    config.fs.bytes_per_answer = seed % 2 == 0 ? 1 : 512;
+    config.locks.sharing.bytes_per_answer = seed % 2 == 0 ? 1 : 512;
   };
   return Cluster::run({.seed = seed,
                        .in_place = seed % 5 == 0,
                        .operation_limit = 60s,
                        .verbose = verbose,
-                       .configure = configure},
+                       .configure = configure,
+                       .random_tuning = true},
                       share_one_file);
 }
 

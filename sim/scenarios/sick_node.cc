@@ -247,7 +247,7 @@ ScenarioReport run_sick_node(std::uint64_t seed, bool verbose) {
   const auto configure = [seed](daemon::NodeConfig& config) {
     config.membership.longest_request = kSickLongestRequest;
     config.locks.in_place_grace = kSickGrace;
-    if (seed % 2 == 0) config.fs.forwarding = fs::Forwarding::kEager;
+    if (seed % 2 == 0) config.locks.sharing.mode = cluster::SharingMode::kForward;
   };
   const ClusterOptions options{.seed = seed,
                                .in_place = seed % 3 == 0,
@@ -255,7 +255,8 @@ ScenarioReport run_sick_node(std::uint64_t seed, bool verbose) {
                                .journal = true,
                                .operation_limit = 120s,
                                .verbose = verbose,
-                               .configure = configure};
+                               .configure = configure,
+                               .random_tuning = true};
   return Cluster::run(options, [](Cluster& cluster) { SickNode(cluster).run(); });
 }
 

@@ -405,19 +405,24 @@ SimReport simulate_volumes(const SimOptions& options) {
           layout == 0 ? (160 + random.below(400)) * kBlockBytes : (48 + 48 * (layout - 1)) * kMiB,
       .in_place = random.below(2) == 0,
       .verbose = options.verbose,
-      .configure = [&](daemon::NodeConfig& config) {
-        config.discard = options.seed % 2 == 0;
-        config.fs.schedule_hour = 5s;
-        if (options.seed % 3 != 0) config.fs.clusters = {.min_file_bytes = 0, .outside_volumes = 4};
-        config.discard_bytes = 4 * kBlockBytes;
-        if (small_steps) config.txn_ops_most = 24;
-        if (small_steps) config.fs.step_changes = 2;
-        if (!background) return;
-        config.fs.dirty_age = 20ms;
-        config.fs.mover = {.quiet = 200ms, .look = 300ms, .many_pieces = 2, .free_arenas = 1};
+      .configure =
+          [&](daemon::NodeConfig& config) {
+            config.discard = options.seed % 2 == 0;
+            config.fs.schedule_hour = 5s;
+            if (options.forwarding || options.seed / 2 % 3 == 0)
+              config.locks.sharing.mode = cluster::SharingMode::kForward;
+            if (options.seed % 3 != 0)
+              config.fs.clusters = {.min_file_bytes = 0, .outside_volumes = 4};
+            config.discard_bytes = 4 * kBlockBytes;
+            if (small_steps) config.txn_ops_most = 24;
+            if (small_steps) config.fs.step_changes = 2;
+            if (!background) return;
+            config.fs.dirty_age = 20ms;
+            config.fs.mover = {.quiet = 200ms, .look = 300ms, .many_pieces = 2, .free_arenas = 1};
 
-        config.scrub = cluster::scrub::Options{.interval = 2s, .checkpoint_interval = 1s};
-      }};
+            config.scrub = cluster::scrub::Options{.interval = 2s, .checkpoint_interval = 1s};
+          },
+      .random_tuning = true};
   const VolumeBed::Options bed_options{
       .hosts = options.nodes > 0 ? options.nodes : 2 + static_cast<unsigned>(random.below(2)),
       .fence_agent = random.below(2) == 0,

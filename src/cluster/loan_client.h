@@ -29,7 +29,7 @@ class LoanClient {
   virtual std::optional<peer::PeerId> lender_of(Family family) const = 0;
   // Whether this node should lend them. The first also counts the request, and blocks briefly if
   // the answer is about to become yes.
-  virtual bool await_lending(Family family, bool exclusive) = 0;
+  virtual bool await_lending(Family family) = 0;
   virtual bool lends(Family family) const = 0;
   // One attempt. Without a reply, the verdict is kRefused. Blocks.
   virtual meta::LoanReply send(const peer::PeerId& to, const meta::LoanRequest& request) = 0;

@@ -10,19 +10,16 @@
 #include "base/ids.h"
 #include "base/result.h"
 #include "cluster/lock_modes.h"
+#include "cluster/sharing/tuning.h"
 #include "meta/commit_stream.h"
 #include "meta/kv.h"
 
 namespace etcfs::cluster {
 
 struct LockOptions {
-  // The length of a busy holder's turn while another node waits.
-  Nanos minimum_hold = 40ms;
-  Nanos changers_hold = 100ms;  // replaces the minimum if all waiters modify the directory
-  Nanos round = 250ms;          // turns are shortened so that all waiters get one in this time
-  Nanos maximum_hold = 200ms;
+  SharingTuning sharing;
   // An operation that has waited for this long may be behind a holder that cannot release.
-  Nanos stall() const { return 2 * round; }
+  Nanos stall = 500ms;
   // An older request is skipped if its node leaves a free lock untaken for this long.
   Nanos want_patience = 50ms;
   // If not 0, acquire() fails with kTimeout this long after the node's lease has expired.
@@ -52,8 +49,7 @@ struct LockNeed {
   // If not null, the need is a query: the holder of the files may store an answer here instead of
   // releasing them. It has made that answer after this need began to wait.
   std::string* answer = nullptr;
-  // If not null, LockService::dismiss_waiters() may set this and end the wait of a sole need.
-  bool* dismissed = nullptr;
+  bool reroutable = false;  // LockService::reroute_waiters() ends the wait
 };
 
 // Chooses the keys that are read in the same round trip that acquires a lock.
@@ -138,6 +134,9 @@ class LockClient {
   virtual void on_granted(Family family, const LockModes& before, const LockModes& now,
                           GrantData data) = 0;
 
+  // This node is about to hand a part of the family to one of `waiters` nodes.
+  virtual void on_handoff(Family /*family*/, std::size_t /*waiters*/) {}
+
   // Returns what to keep of `held` when other nodes request `requested`. `most` is what their
   // requests leave; keeping less avoids a second handoff. `spread` says that they have recently
   // requested several different files.
@@ -159,6 +158,8 @@ class LockClient {
     return {};
   }
 
+  // True if this node's operations do not need the lock, so that its turn is a short one.
+  virtual bool is_served_elsewhere(Family /*family*/) const { return false; }
   // How the node uses the directory, and how it reads and writes these files.
   virtual Pace pace(Family /*family*/) const { return Pace::kOccasional; }
   virtual Pace file_pace(Family /*family*/, const FileModes& /*files*/) const {

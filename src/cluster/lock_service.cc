@@ -24,7 +24,6 @@ LockService::LockService(meta::Kv& kv, const meta::Keys& keys, const meta::Guard
   holders_ = std::make_unique<Holders>(
       HolderId{guard.node(), guard.epoch()},
       [this](const HolderId& id) { return membership_.is_current(id.node, id.epoch); });
-  history_ = std::make_unique<HandoffHistory>();
   lifecycle_ =
       std::make_unique<Lifecycle>(options.generation != 0, [this] { table_->notify_all(); });
   table_ = std::make_unique<LockTable>(lifecycle_->changed());
@@ -67,12 +66,12 @@ void LockService::set_client(LockClient& client) {
   sweeper_ = std::make_unique<Sweeper>(*store_, *requests_, *stale_, *lifecycle_, txn_ops);
   releaser_ = std::make_unique<Releaser>(Releaser::Deps{
       *table_, *store_, *writer_, stream_, *requests_, *holders_, *lifecycle_, client, counters_});
-  revoker_ = std::make_unique<Revoker>(Revoker::Deps{*table_, *releaser_, *history_, *requests_,
+  revoker_ = std::make_unique<Revoker>(Revoker::Deps{*table_, *releaser_, sharing_, *requests_,
                                                      *holders_, *lifecycle_, client, options_});
   evictor_ = std::make_unique<Evictor>(*table_, *releaser_, *lifecycle_, options_.held_budget);
   acquirer_ = std::make_unique<Acquirer>(
       *table_, *lifecycle_, membership_,
-      Acquisition::Deps{*store_, *writer_, *requests_, *history_, *stale_, *holders_, options_,
+      Acquisition::Deps{*store_, *writer_, *requests_, sharing_, *stale_, *holders_, options_,
                         counters_, on_acquired, *inherited_loans_});
   prefetcher_ = std::make_unique<Prefetcher>(
       Prefetcher::Deps{*table_, *store_, *requests_, *lifecycle_, counters_, on_acquired}, txn_ops);
@@ -87,13 +86,14 @@ void LockService::set_loan_client(LoanClient& client) {
   loan_client_ = &client;
   loan_steps_ =
       std::make_unique<LoanSteps>(LoanSteps::Deps{*store_, *releaser_, stream_, *lifecycle_, client,
-                                                  std::bind_front(&LockService::install, this)});
+                                                  std::bind_front(&LockService::install, this),
+                                                  sharing_.tuning()});
   lender_ =
       std::make_unique<Lender>(Lender::Deps{*table_, *loan_steps_, *releaser_, *lifecycle_,
                                             membership_, *client_, client, options_.generation});
   borrower_ = std::make_unique<Borrower>(Borrower::Deps{*table_, *loan_steps_, *releaser_, *writer_,
                                                         *requests_, *inherited_loans_, *lifecycle_,
-                                                        client});
+                                                        client, sharing_.tuning()});
   acquirer_->set_loans(*lender_, *borrower_);
 }
 
@@ -156,7 +156,7 @@ void LockService::restored() { lifecycle_->finish_restoring(); }
 
 void LockService::run_audits() {
   while (lifecycle_->sleep_for(kAuditInterval)) {
-    history_->expire(rt::now());
+    sharing_.expire();
     recovery_->audit();
   }
 }
@@ -167,6 +167,7 @@ void LockService::install(FamilyLock& lock, Acquired acquired) {
   const LockModes before = lock.held();
   if (acquired.inherited_loans) borrower_->adopt(lock, acquired.modes.files);
   inherited_loans_->forget(lock.family());
+  if (acquired.data.requested) sharing_.note_shared(lock.family());
   table_->acquire(lock, acquired);
   client_->on_granted(lock.family(), before, acquired.modes, std::move(acquired.data));
   lock.satisfy_waiters();
@@ -194,6 +195,7 @@ Result<void> LockService::acquire(std::span<const LockNeed> needs, unsigned setb
     LockNeed& sum = ordered[need.family];
     sum = {need.family, merge(sum.modes, need.modes), merge(sum.hint, need.hint),
            merge(sum.expected, need.expected), std::min(sum.deadline, need.deadline)};
+    sum.reroutable = need.reroutable;
   }
   // Without this, two nodes that need the same families could take them from each other forever.
   Reservation reserved(*this, setbacks);
@@ -204,11 +206,11 @@ Result<void> LockService::acquire(std::span<const LockNeed> needs, unsigned setb
   return {};
 }
 
-void LockService::dismiss_waiters(Family family) {
+void LockService::reroute_waiters(Family family) {
   FamilyLock* lock = table_->find(family);
   if (!lock || !lock->pinned()) return;
   lock->notify();  // the request is withdrawn unless another operation waits
-  lock->waiters().dismiss();
+  lock->waiters().reroute();
 }
 
 Result<void> LockService::acquire_ahead(std::span<const Family> families, const LockModes& modes) {
@@ -237,8 +239,8 @@ LockService::Reservation::~Reservation() {
     service_.table_->remove_if_unused(lock);
   };
   for (FamilyLock* lock : loads_) {
-    if (lock->held().names != LockMode::kNone)
-      service_.history_->note_load_completed(lock->family());
+    FamilyHistory* history = service_.sharing_.find(lock->family());
+    if (history && lock->held().names != LockMode::kNone) history->interrupted_loads = 0;
     end(*lock, Turn::Purpose::kDirectoryLoad);
   }
   for (FamilyLock* lock : operations_) end(*lock, Turn::Purpose::kOperation);
@@ -272,26 +274,28 @@ void LockService::note_unserved(Family family) {
 bool LockService::contended(Family family) const {
   FamilyLock* lock = table_->find(family);
   if (lock && (lock->borrowing() || !lock->revocation().is(RevocationState::kNone))) return true;
-  return history_->knows(family) && history_->contended(family, rt::now());
+  return sharing_.is_contended(family);
 }
 
 bool LockService::names_contended(Family family) const {
   FamilyLock* lock = table_->find(family);
   if (!lock || !lock->revocation().is(RevocationState::kNone)) return true;
-  if (!history_->knows(family)) return false;
+  const FamilyHistory* history = sharing_.find(family);
+  if (!history) return false;
   // A writer gets no exemption: its own calls could block the expiry of its names.
   const bool writer = lock->held().names == LockMode::kExclusive;
-  return history_->names_contended(family, writer ? Tenure{} : lock->directory_tenure(), rt::now());
-}
-
-std::size_t LockService::waiting_peers(Family family) const {
-  const FamilyLock* lock = table_->find(family);
-  return lock ? demand_on(lock->held(), requests_->of(family), *holders_).waiters : 0;
+  return sharing_.policy().are_names_contended(
+      *history, writer ? Holding{} : lock->directory_holding(), rt::now());
 }
 
 bool LockService::awaited(Family family) const {
   FamilyLock* lock = table_->find(family);
   return lock && lock->pinned() && !lock->waiters().all_satisfied();
+}
+
+Nanos LockService::longest_wait(Family family) const {
+  FamilyLock* lock = table_->find(family);
+  return lock && lock->pinned() ? lock->waiters().longest_wait() : Nanos{0};
 }
 
 void LockService::adopt(meta::Step& step, Family family) {
@@ -319,6 +323,13 @@ void LockService::close(Family family) { table_->find(family)->close(); }
 
 void LockService::withhold(Family family, const FileModes& files) {
   table_->find(family)->withhold(files);
+}
+
+bool LockService::release_now(Family family) {
+  const LockTable::Pin lock(*table_, family);
+  lock->changed().wait([&] { return lock->can_begin(RecordState::kReleasing) || lifecycle_->ended(); });
+  if (lifecycle_->ended() || lifecycle_->restoring()) return false;
+  return lock->claimed().none() || releaser_->release(*lock, {});
 }
 
 void LockService::release_idle(std::span<const Family> families) {

@@ -12,6 +12,7 @@
 #include "cluster/lock_client.h"
 #include "cluster/lock_modes.h"
 #include "cluster/membership.h"
+#include "cluster/sharing/sharing.h"
 #include "meta/commit_stream.h"
 #include "meta/guard.h"
 #include "meta/kv.h"
@@ -24,7 +25,6 @@ class Acquirer;
 class Borrower;
 class Evictor;
 class FamilyLock;
-class HandoffHistory;
 class Holders;
 class InheritedLoans;
 class Lender;
@@ -85,14 +85,14 @@ class LockService {
   const LockModes& usable(Family family) const;
   // Blocks until each need has been usable at some moment since the call, or a sole need has its
   // LockNeed::answer. The caller must check usable() again. Families are acquired in increasing
-  // order. Concurrent calls share transactions. Errors: kFenced, kShutdown, kTimeout.
+  // order. Concurrent calls share transactions. Errors: kFenced, kShutdown, kTimeout, kRerouted.
   Result<void> acquire(std::span<const LockNeed> needs, unsigned setbacks = 0);
   // The operations that allow it stop waiting for the family, because they have a faster way.
-  void dismiss_waiters(Family family);
+  void reroute_waiters(Family family);
   // Acquires those of `families` that no node holds or requests, many per transaction. Blocks.
   Result<void> acquire_ahead(std::span<const Family> families, const LockModes& modes);
 
-  // Extends the turn to Options::maximum_hold, which each setback doubles.
+  // Extends the turn to SharingTuning::longest_turn, which each setback doubles.
   std::unique_ptr<Reservation> reserve(std::span<const Family> families, unsigned setbacks = 0);
   // The same for loading a whole directory. The limit doubles after each interrupted load.
   std::unique_ptr<Reservation> reserve_to_load(Family family);
@@ -107,9 +107,10 @@ class LockService {
   // The same for cached names. Only the loss of the directory counts, and a node that reads much
   // between rare losses is exempt.
   bool names_contended(Family family) const;
-  std::size_t waiting_peers(Family family) const;  // whose requests conflict with the held lock
   // True if a local operation waits for a part of the family.
   bool awaited(Family family) const;
+  Nanos longest_wait(Family family) const;  // of such an operation, so far
+  Sharing& sharing() { return sharing_; }
 
   // For mkdir: holds the new family exclusively and adds its record to the step.
   void adopt(meta::Step& step, Family family);
@@ -135,6 +136,9 @@ class LockService {
   // else of the family, the release keeps them. A loan then fails. After any other release, the
   // node gives up all the rest, and then begins again.
   void withhold(Family family, const FileModes& files);
+  // Releases all of the family, even if it is in use. Blocks until that is in the commit stream. False
+  // if the node cannot release anything now.
+  bool release_now(Family family);
   // Releases those of `families` that are idle, in the background.
   void release_idle(std::span<const Family> families);
   // Releases every lock. Blocks until that has committed.
@@ -152,12 +156,12 @@ class LockService {
   Membership& membership_;
   const Options options_;
   Counters counters_;
+  Sharing sharing_{options_.sharing};
   LockClient* client_ = nullptr;
   LoanClient* loan_client_ = nullptr;
 
   // Each part refers only to earlier ones. Calls in the other direction are callbacks.
   std::unique_ptr<locks::Holders> holders_;
-  std::unique_ptr<locks::HandoffHistory> history_;
   std::unique_ptr<locks::Lifecycle> lifecycle_;
   std::unique_ptr<locks::LockTable> table_;
   std::unique_ptr<locks::LockStore> store_;

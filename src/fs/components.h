@@ -9,6 +9,7 @@
 #include <memory>
 #include <utility>
 
+#include "cluster/sharing/sharing.h"
 #include "fs/advisory/advisory.h"
 #include "fs/attributes/access_times.h"
 #include "fs/attributes/attribute_ops.h"
@@ -16,7 +17,6 @@
 #include "fs/bodies/attribute_body.h"
 #include "fs/bodies/name_barrier.h"
 #include "fs/bodies/rename_body.h"
-#include "fs/cache/contention_hints.h"
 #include "fs/cache/metadata_cache.h"
 #include "fs/cache/removed_inodes.h"
 #include "fs/damage/damage.h"
@@ -28,7 +28,6 @@
 #include "fs/data/write_op.h"
 #include "fs/filesystem.h"
 #include "fs/forward/endpoint.h"
-#include "fs/forward/forwarded_call.h"
 #include "fs/forward/inherited_receipts.h"
 #include "fs/forward/loan_agent.h"
 #include "fs/handoff/family_lock_client.h"
@@ -66,6 +65,7 @@
 #include "fs/request/mount_point.h"
 #include "fs/request/operation_runner.h"
 #include "fs/request/reply_cache.h"
+#include "fs/routing/router.h"
 #include "fs/store/record_reader.h"
 #include "fs/store/step_authors.h"
 #include "fs/store/store_limits.h"
@@ -104,7 +104,7 @@ struct Components : private FileHost {
 
   // cache/
   RemovedInodes removed{[this](Ino ino) { return coherence.may_use(ino); }};
-  ContentionHints hints;
+  cluster::Sharing& sharing = d.locks.sharing();
   MetadataCache cache{{d.stream, d.locks, options.cache}};
 
   // store/
@@ -120,12 +120,12 @@ struct Components : private FileHost {
   Damage damage{{d.keys, lifecycle, reader, removed, cache, options.load_page}};
 
   // open/
-  OpenFileTable opens{{d.memory, d.losses, options.generation, &d.stream}};
+  OpenFileTable opens{{d.memory, d.losses, options.generation, &d.stream, sharing.tuning()}};
   OpenReferences open_refs{{d.keys, d.guard, d.stream, d.membership, reader, cache, damage, opens}};
 
   // kernel/
   KernelParts kernel_parts{{d.keys, d.stream, d.membership, d.locks, d.kernel, d.memory, d.losses,
-                            io, lifecycle, lease, hints, cache, reader, opens, options},
+                            io, lifecycle, lease, sharing, cache, reader, opens, options},
                            retainer_files()};
   KernelCoherence coherence{kernel_parts};
 
@@ -133,19 +133,20 @@ struct Components : private FileHost {
   FamilyAllocator family_numbers{{d.keys, reader, guarded, limits, damage}};
   RetainedDirectories retained{{d.grants, options.least_known_names, options.cache}};
   DirectoryPrefetcher prefetcher{{d.stream, d.membership, d.locks, lifecycle, cache}};
-  MetadataLoader loader{{coherence, d.keys, d.locks, d.space, reader, removed, hints, cache, damage,
-                         open_refs, retained, prefetcher, options.load_page, options.single_loads}};
+  MetadataLoader loader{{coherence, d.keys, d.locks, d.space, reader, removed, sharing, cache,
+                         damage, open_refs, retained, prefetcher, options.load_page,
+                         options.single_loads}};
   WalkRequester walks{{d.locks, lifecycle, cache, opens}};
   ListingAnchors anchors{{d.keys, d.stream, reader}};
   FamilyTrimmer trimmer{{coherence, d.stream, io, lifecycle, cache, opens, loader}};
-  CacheEvictor evictor{{coherence, d.locks, lifecycle, hints, cache, retained, loader, trimmer,
-                        options.cached_inodes}};
+  CacheEvictor evictor{
+      {coherence, d.locks, lifecycle, cache, retained, loader, trimmer, options.cached_inodes}};
 
   // request/
   ReplyCache reply_cache{{d.memory, lifecycle}};
   VolumeAccess access;
   const Attempt::Deps attempts{d.stream, d.membership, d.locks, io,    removed,
-                               hints,    cache,        damage,  opens, family_numbers,
+                               sharing,  cache,        damage,  opens, family_numbers,
                                loader,   prefetcher,   escrow,  access};
   ForcedSync forced_sync{{d.stream, io, cache, opens}};
   OperationRunner runner{
@@ -153,32 +154,29 @@ struct Components : private FileHost {
   MountPoint mount_point{{d.keys, lifecycle, lease, reader, cache, attempts}};
   StepAuthors step_authors{d.stream};
   const RecordStore authored_store{d.keys, d.stream, &quota, &unmap_hints, &step_authors};
-  InodeWriter writer{{d.locks, authored_store, io, hints}};
+  InodeWriter writer{{d.locks, authored_store, io, sharing}};
 
   // advisory/
   Advisory advisory{{d.kv, d.keys, d.guard, d.stream, d.membership, d.channel, d.memory, lifecycle,
-                     lease, cache, damage, open_refs, runner, options.generation}};
+                     lease, cache, damage, open_refs, runner, sharing, options.generation}};
 
   // lifetime/
   InodeDeleter deleter{
       {d.stream, d.locks, store, io, removed, cache, opens, prefetcher, advisory, limits}};
-  OrphanReaper reaper{
-      {coherence, d.kv, d.keys, d.stream, d.space, store, lifecycle, lease, cache, opens, open_refs,
-       attempts, writer, deleter,
-       [this](Ino ino) {
-         return forward::ForwardedCall(forwarding, ino, forward::Use::kBackground).reap();
-       },
-       [this](const FamilyState& fam, Ino ino) { orphan_poll.add(fam, ino); }}};
+  OrphanReaper reaper{{coherence, d.kv, d.keys, d.stream, d.space, store, lifecycle, lease, cache,
+                       opens, open_refs, attempts, writer, deleter,
+                       [this](Ino ino) { return router.remote(ino).reap(); },
+                       [this](const FamilyState& fam, Ino ino) { orphan_poll.add(fam, ino); }}};
   OrphanAnnouncer announcer{{coherence, d.kv, d.keys, lifecycle, runner}};
   FileOpener opener{{coherence, d.membership, cache, opens, open_refs, runner, reaper}};
   InodeAllocator allocator{{d.keys, d.locks, store, limits, cache, damage}};
 
   // handoff/
-  ReleasePolicy policy{{io, hints, cache, opens, advisory}};
+  ReleasePolicy policy{{io, sharing, cache, opens, advisory}};
   FileRevoker file_revoker{{d.stream, d.locks, io, lifecycle, lease, opens, policy}};
   LockRevoker revoker{{coherence, d.locks, store, lease, cache, open_refs, loader, advisory,
                        file_revoker, trimmer}};
-  QueryResponder queries{{coherence, io, lifecycle, lease, cache, opens, options.bytes_per_answer}};
+  QueryResponder queries{{coherence, io, lifecycle, lease, cache, opens, sharing.tuning()}};
 
   // bodies/
   const MountWriteback writeback{{io, lifecycle, lease, options.soft}};
@@ -187,67 +185,79 @@ struct Components : private FileHost {
   DataBody data_body{{d.stream, io, lease, cache, opens, forced_sync, runner, writer}};
   EntryBody entry_body{{limits, opens, walks, writer, allocator, deleter, reaper}};
   RenameBody rename_body{{opens, writer, allocator, deleter, reaper}};
-  LookupBody lookup_body{{d.keys, d.membership, reader, removed, hints, cache, damage, prefetcher}};
+  NameBody name_body{{entry_body, rename_body}};
+  LookupBody lookup_body{
+      {d.keys, d.membership, reader, removed, sharing, cache, damage, prefetcher}};
   ListingBody listing_body{{cache, damage, prefetcher, walks}};
 
   // forward/
-  const forward::Policy forward_policy{options.forwarding == Forwarding::kEager};
-  forward::Activity activity;
-  forward::Routes routes{options.forwarding == Forwarding::kEager};
-  forward::Registrations registrations{
-      {coherence, d.keys, d.guard, d.stream, lifecycle, reader, cache, opens, open_refs}};
+  forward::Decisions decisions;
+  forward::Candidacy candidacy{
+      {d.guard, d.stream, d.membership, d.channel, d.locks, lifecycle, cache, opens, options}};
+  forward::Routes routes{sharing.tuning().mode == cluster::SharingMode::kForward};
+  forward::LeasedAnswers leased;
+  forward::Registrations registrations{{coherence, d.keys, d.guard, d.stream, lifecycle, reader,
+                                        cache, opens, open_refs, sharing.tuning().memory}};
   forward::Forwarder forwarder{{d.keys, d.guard, d.stream, d.channel, lifecycle, lease, reader,
-                                reply_cache, runner, routes, registrations, options.generation,
+                                reply_cache, runner, sharing, candidacy, routes, leased,
+                                registrations, options.generation,
                                 peer::request_lifetime(options.copies_last)}};
-  forward::ClosedFiles closed_files{{d.stream, io, lifecycle, cache}};
-  const forward::ForwardedCall::Deps forwarding{
-      coherence, io,          lease,          removed,  cache,  opens,         reply_cache, runner,
-      opener,    lookup_body, forward_policy, activity, routes, registrations, forwarder};
+  forward::ClosedFiles closed_files{
+      {d.stream, io, lifecycle, cache, 2 * sharing.tuning().loan_idle}};
+  const forward::ForwardedCall::Deps forwarded_calls{
+      coherence, d.locks, io,          lease,  removed, cache,         opens,    reply_cache,
+      runner,    opener,  lookup_body, routes, leased,  registrations, forwarder};
   forward::OrphanPoll orphan_poll{{d.stream, d.membership, d.channel, d.space, lifecycle, cache,
                                    open_refs, reaper, registrations}};
-  forward::Services services{{coherence, d.guard, d.stream, d.membership, d.channel, d.locks,
-                              lifecycle, hints, cache, opens, forward_policy, activity, routes,
-                              registrations, orphan_poll, options}};
-  const forward::Executor::Deps executors{coherence, d.keys,     d.guard,     d.stream, d.locks,
-                                          io,        lifecycle,  lease,       cache,    opens,
-                                          open_refs, runner,     reaper,      barriers, lookup_body,
-                                          data_body, entry_body, rename_body, services};
+  forward::Services services{{coherence, d.guard, d.channel, d.locks, lifecycle, cache, candidacy,
+                              decisions, routes, registrations, orphan_poll, options.generation}};
+  forward::Negotiator negotiator{{d.guard, d.membership, d.locks, lifecycle, cache, candidacy,
+                                  decisions, routes, registrations, services}};
+  forward::LeaseGiver lease_giver{
+      {d.stream, d.membership, sharing.tuning(), io, cache, opens, services}};
+  const forward::Executor::Deps executors{
+      coherence,   d.keys,    d.guard,        d.stream,  d.locks,  io,         lifecycle,
+      lease,       cache,     opens,          open_refs, runner,   reaper,     barriers,
+      lookup_body, data_body, attribute_body, name_body, services, lease_giver};
   forward::LoanAgent loans{
-      {d.keys, d.channel, d.memory, io, lease, cache, opens, advisory, routes, services}};
+      {d.keys, d.stream, d.channel, d.memory, io, lease, cache, opens, advisory, routes, services}};
   forward::InheritedReceipts inherited_receipts{
       {d.keys, d.guard, d.stream, io, reader, cache, opens}};
   forward::Endpoint endpoint{{d.device, loader, policy, revoker, queries},
-                             {d.channel, d.locks, cache, activity, routes, registrations, forwarder,
-                              orphan_poll, services, executors}};
+                             {d.channel, d.locks, cache, routes, leased, registrations, forwarder,
+                              orphan_poll, services, negotiator, executors}};
+
+  // routing/
+  Router router{{sharing, d.locks, routes, services, closed_files, forwarded_calls}};
 
   // attributes/
   AttributeOps attribute_ops{{coherence, attribute_body, data_body, lease, opens, reply_cache,
-                              runner, mount_point, opener, forwarding}};
-  XattrOps xattr_ops{{coherence, attribute_body, reply_cache, runner, mount_point, forwarding}};
-  InodeWriter unauthored_writer{{d.locks, store, io, hints}};  // no lost lock covers its steps
+                              runner, mount_point, opener, router}};
+  XattrOps xattr_ops{{coherence, attribute_body, reply_cache, runner, mount_point, router}};
+  InodeWriter unauthored_writer{{d.locks, store, io, sharing}};  // no lost lock covers its steps
   AccessTimes access_times{{coherence, d.locks, d.membership, d.space, lifecycle, cache, limits,
-                            opens, runner, unauthored_writer, routes, options}};
+                            opens, runner, unauthored_writer, router, options}};
 
   // data/
   Mover mover{{d.keys, d.guard, d.stream, d.membership, d.space, io, lifecycle, lease, reader,
                cache, runner, options.mover, options.read_only, [this] { return etcd_fill(); }}};
   Syncer syncer{
       {coherence, d.stream, d.losses, io, writeback, lifecycle, lease, cache, opens, advisory}};
-  ReadOp read_op{{coherence, data_body, runner, forwarding}};
-  WriteOp write_op{{coherence, data_body, lease, reply_cache, runner, forwarding}};
+  ReadOp read_op{{coherence, data_body, runner, router}};
+  WriteOp write_op{{coherence, data_body, lease, reply_cache, runner, router}};
   SharedMemory shared_memory{{coherence, opens, advisory, syncer}};
   HandleOps handle_ops{{coherence, data_body, lifecycle, lease, opens, reply_cache, runner,
-                        advisory, opener, forwarding, closed_files, shared_memory,
-                        options.processes}};
+                        advisory, opener, router, shared_memory, options.processes}};
   RangeOps range_ops{{coherence, data_body, lease, opens, reply_cache, runner, syncer,
                       attribute_ops, read_op, write_op}};
 
   // namespace/
   CreateOps create_ops{
-      {coherence, entry_body, reply_cache, runner, opener, handle_ops, forwarding}};
-  LinkOps link_ops{{coherence, entry_body, rename_body, reply_cache, runner, barriers, forwarding}};
-  LookupOps lookup_ops{{coherence, lookup_body, runner, forwarding}};
-  ListingOps listing_ops{{coherence, listing_body, cache, runner, mount_point, opener, anchors}};
+      {coherence, name_body, barriers, reply_cache, runner, opener, handle_ops, router}};
+  LinkOps link_ops{{coherence, name_body, reply_cache, runner, barriers, router}};
+  LookupOps lookup_ops{{coherence, lookup_body, runner, router}};
+  ListingOps listing_ops{
+      {coherence, listing_body, cache, runner, mount_point, opener, anchors, opens, router}};
 
   // rejoin/
   HolderStopper stopper{{options.processes, opens, advisory, options.stop_lock_holders}};
@@ -270,8 +280,8 @@ struct Components : private FileHost {
                      reply_cache, runner, advisory}};
   MountStatus status{
       {coherence, d.space, d.etcd, io, inode_counter, lease, cache, opens.discarded()}};
-  SharingMonitor sharing{{coherence, d.keys, d.guard, d.membership, lifecycle, reader, guarded,
-                          opens, shared_memory, damage}};
+  SharingMonitor sharing_monitor{{coherence, d.keys, d.guard, d.membership, lifecycle, reader,
+                                  guarded, opens, shared_memory, damage, decisions}};
 
  private:
   Time lease_end() const override { return d.membership.deadline(); }

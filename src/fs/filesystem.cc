@@ -81,6 +81,7 @@ Result<void> Filesystem::start() {
     c.lease.wake();
   });
   ETCFS_CHECK(c.escrow.load_marks());
+  if (c.options.generation != 0) rt::sleep_for(AttributeLeases::kLongest);  // the last process's
   // Before any worker starts: the deletion of an inherited orphan stores the epoch's usage.
   if (c.options.generation != 0) ETCFS_CHECK(c.escrow.resume());
   c.io.start();
@@ -103,7 +104,7 @@ Result<void> Filesystem::start() {
   });
   if (c.options.generation != 0 && has_peer_channel(c)) c.registrations.inherit();
   c.endpoint.start();
-  c.sharing.start();
+  c.sharing_monitor.start();
   return c.reaper.scan();
 }
 
@@ -268,7 +269,7 @@ Result<Entry> Filesystem::link(const Caller& caller, Ino ino, Ino new_parent,
                                std::string_view new_name) {
   ETCFS_TRY(const auto live, for_change(new_parent));
   if (&tree_of(ino) != &tree_of(new_parent)) return Reason::kCrossVolume;
-  return live->link_ops.link(caller, ino, new_parent, new_name);
+  return live->create_ops.link(caller, ino, new_parent, new_name);
 }
 
 Result<void> Filesystem::unlink(const Caller& caller, Ino parent, std::string_view name) {
@@ -330,8 +331,10 @@ Result<void> Filesystem::release(Ino ino, Handle handle, std::uint64_t flock_own
 }
 
 Result<void> Filesystem::fsync(Ino ino, Handle handle, bool data_only) {
-  impl_->activity.note_sync(ino.family());
-  return tree_of(ino).fsync(ino, handle, data_only);
+  const Time begin = rt::now();
+  const Result<void> synced = tree_of(ino).fsync(ino, handle, data_only);
+  impl_->sharing.note_interlude(ino.family(), /*sync=*/true, begin);
+  return synced;
 }
 
 Result<std::uint64_t> Filesystem::lseek(Ino ino, Handle, std::uint64_t offset, SeekWhat what) {
@@ -350,7 +353,6 @@ Result<std::uint64_t> Filesystem::copy_range(const Caller& caller, const CopyRan
 }
 
 Result<OpenReply> Filesystem::opendir(Ino ino) {
-  const forward::Activity::Scope listing(impl_->activity, ino.family(), forward::Use::kLocal);
   return tree_of(ino).opendir(ino);
 }
 
@@ -404,8 +406,11 @@ Result<void> Filesystem::setlk(const Caller& caller, Ino ino, Handle handle,
                                const LockRequest& request, bool wait) {
   if (request.type != LockRequest::Type::kUnlock) ETCFS_CHECK(impl_->access.may_use(ino));
   ETCFS_CHECK(volumes_->lock_budget.admit(ino, request));
-  if (request.type == LockRequest::Type::kRead) impl_->sharing.watch(ino);
-  return impl_->handle_ops.setlk(caller, ino, handle, request, wait);
+  if (request.type == LockRequest::Type::kRead) impl_->sharing_monitor.watch(ino);
+  const Time begin = rt::now();
+  const Result<void> done = impl_->handle_ops.setlk(caller, ino, handle, request, wait);
+  impl_->sharing.note_interlude(ino.family(), /*sync=*/false, begin);
+  return done;
 }
 
 meta::ControlReply Filesystem::control(Handle session, const meta::ControlRequest& request) {

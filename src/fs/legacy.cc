@@ -41,7 +41,14 @@ MemoryFile::Record record_of(const OpenDescriptor& o) {
               std::uint64_t{o.new_failure} << (kFlagsBits + 7)};
 }
 
-MemoryFile::Record record_of(const Effect& e) { return {e.request, e.ino.v, e.handle, e.value}; }
+// After a downgrade, release 0.3 would execute a forwarded operation of a new kind again. It takes this
+// form for a request whose result is lost, and fails it.
+constexpr std::uint64_t kNewKindBit = std::uint64_t{1} << 63;
+
+MemoryFile::Record record_of(const Effect& e) {
+  if (e.is_forwarded() && Ino{e.handle} == Effect::kNewKind) return {e.request, 0, e.value | kNewKindBit, 0};
+  return {e.request, e.ino.v, e.handle, e.value};
+}
 
 MemoryFile::Record record_of(const LegacyLock& l) {
   return {l.ino.v, l.lock.start, l.lock.end, l.lock.owner,
@@ -146,7 +153,10 @@ Legacy legacy_of(const MemoryFile& file) {
   merge_doubles(out.open);
   file.each(Table::kPages, [&](const MemoryFile::Record& r) { out.pages.push_back(Ino{r[0]}); });
   file.each(Table::kEffects, [&](const MemoryFile::Record& r) {
-    out.effects.push_back({r[0], Ino{r[1]}, r[2], r[3]});
+    if (r[1] == 0 && r[3] == 0 && (r[2] & kNewKindBit) != 0)
+      out.effects.push_back(Effect::forwarded(r[0], r[2] & ~kNewKindBit, Effect::kNewKind));
+    else
+      out.effects.push_back({r[0], Ino{r[1]}, r[2], r[3]});
   });
   file.each(Table::kLocks, [&](const MemoryFile::Record& r) {
     if (r[4] >> kLoanBit & 1)

@@ -39,12 +39,13 @@ struct Effect {
   std::uint64_t value = 0;  // bytes written
 
   // A request that was sent to another node under `id`, and whose outcome is not known. `written`
-  // is the file of a write.
+  // is the file of a write, or kNewKind for an operation that release 0.3 does not forward.
+  static constexpr Ino kNewKind{UINT64_MAX};
   static Effect forwarded(std::uint64_t request, std::uint64_t id, Ino written) {
     return {request, Ino{}, written.v, id};
   }
   bool is_forwarded() const { return ino == Ino{} && value != 0; }
-  Ino written_elsewhere() const { return is_forwarded() ? Ino{handle} : Ino{}; }
+  Ino written_elsewhere() const { return is_forwarded() && Ino{handle} != kNewKind ? Ino{handle} : Ino{}; }
 };
 
 struct LegacyLock {  // an advisory lock of a process here

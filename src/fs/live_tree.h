@@ -77,7 +77,7 @@ class LiveTree final : public Tree {
   Result<OpenReply> opendir(Ino ino) override {
     ETCFS_CHECK(c_.access.may_use(ino));
     Result<OpenReply> reply = c_.listing_ops.opendir(ino);
-    if (reply) c_.sharing.watch(ino);
+    if (reply) c_.sharing_monitor.watch(ino);
     return reply;
   }
   Result<void> readdir(Ino ino, std::uint64_t offset, bool plus, const DirFiller& fill) override {
@@ -85,7 +85,7 @@ class LiveTree final : public Tree {
   }
   Result<void> fsyncdir(Handle handle) override { return c_.syncer.fsyncdir(handle); }
   Result<void> releasedir(Handle handle) override {
-    if (const OpenFile* directory = c_.opens.file(handle)) c_.sharing.watch(directory->ino);
+    if (const OpenFile* directory = c_.opens.file(handle)) c_.sharing_monitor.watch(directory->ino);
     return c_.opener.close(handle);
   }
 

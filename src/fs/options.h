@@ -27,12 +27,6 @@ struct MoverOptions {
   std::uint64_t free_arenas = 8;           // evacuation starts if fewer than one in so many is free
 };
 
-enum class Forwarding : std::uint8_t {
-  kOff,
-  kAutomatic,
-  kEager,  // whenever it is possible; for tests
-};
-
 struct FsOptions {
   Nanos name_timeout = std::chrono::seconds(1);  // a lock release may wait this long
   Nanos soft{0};                  // how long operations wait for the lease; 0: without limit
@@ -47,15 +41,12 @@ struct FsOptions {
   std::size_t least_known_names = 512;  // smaller directories are not retained after a release
   std::size_t cached_inodes = 400'000;  // beyond: idle families are released
   std::size_t step_changes = SIZE_MAX;  // of a file's map, in one step; tests want many steps
-  // Reading this much of a page cache again costs about as much as answering a query.
-  std::uint64_t bytes_per_answer = 64 * kKiB;
   std::function<bool()> read_only = [] { return false; };  // a remount changes it
   std::chrono::seconds schedule_hour{3600};                // tests shorten it
   Processes* processes = nullptr;                          // null: none is identified
   CacheLimits cache;
   MoverOptions mover;
   AllocationClusterOptions clusters;
-  Forwarding forwarding = Forwarding::kAutomatic;
   Nanos in_place_grace{0};       // see cluster::LockService::Options
   std::uint64_t generation = 0;  // processes that had this epoch before this one
   Nanos copies_last{0};          // how long the kernel may cache their replies

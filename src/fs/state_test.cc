@@ -60,53 +60,6 @@ TEST(RequestContext, BelongsToOneFiber) {
   });
 }
 
-TEST(ContentionHints, FilesMoveOnlyWithFrequentChangesWithoutPauses) {
-  with_fs([](Fs&) {
-    const Family dir{5};
-    const auto moves_whole = [&](int reads_per_change, Nanos pause, bool foreign) {
-      ContentionHints hints;
-      using enum InodeState::Origin;
-      const InodeState file(Ino(dir, 1), {}, foreign ? kLoaded : kCreated);
-      for (int change = 0; change < 10; ++change) {
-        rt::sleep_for(pause);
-        for (int i = 0; i < reads_per_change; ++i) hints.note_served(dir, rt::now());
-        hints.note_used(file);
-        hints.note_changed(dir);
-      }
-      cluster::LockNeed need{dir, {LockMode::kNone, FileModes::one(1, kShared)}};
-      hints.complete(need, {});
-      EXPECT_EQ(need.modes.names == kExclusive, hints.moves_whole(dir));
-      return hints.moves_whole(dir);
-    };
-    rt::sleep_for(ContentionHints::kWriterWindow);
-    EXPECT_TRUE(moves_whole(50, 1ms, true));
-    EXPECT_FALSE(moves_whole(50, 1ms, false));
-    EXPECT_FALSE(moves_whole(50, 5ms, true));
-    EXPECT_FALSE(moves_whole(1000, 1ms, true));
-  });
-}
-
-TEST(ContentionHints, WidensRequestsOnlyWhileTheNodeMakesChanges) {
-  with_fs([](Fs&) {
-    ContentionHints hints;
-    const Family dir{7};
-    EXPECT_EQ(hints.widen(dir, kShared), (LockModes{kShared, {}}));
-    hints.note_changed(dir);
-    hints.note_released(dir, 10);
-    hints.note_granted(dir);
-    hints.note_lookup(Ino(dir, 9));
-    EXPECT_EQ(hints.widen(dir, kShared), (LockModes{kExclusive, {}}));
-    hints.note_lookup(Ino(dir, 10));
-    EXPECT_EQ(hints.widen(dir, kShared),
-              (LockModes{kExclusive, FileModes::range(10, 25, kShared)}));
-    hints.note_granted(dir);
-    EXPECT_EQ(hints.widen(dir, kShared), (LockModes{kShared, {}}));
-    hints.note_changed(dir);
-    rt::sleep_for(ContentionHints::kWriterWindow);
-    EXPECT_EQ(hints.widen(dir, kShared), (LockModes{kShared, {}}));
-  });
-}
-
 TEST(RemovedInodes, KeepsARemovedDirectoryWhileTheKernelUsesIt) {
   with_fs([](Fs& fs) {
     RemovedInodes removed([&](Ino ino) { return fs.coherence.may_use(ino); });
@@ -182,7 +135,7 @@ TEST(Transaction, AnObserverCanKeepExactUsage) {
   with_fs([](Fs& fs) {
     fs.usage.key = "usage";
     const Ino a = fs.file("a")->ino, b = fs.file("b")->ino, dir = fs.directory("d");
-    ASSERT_TRUE(fs.link_ops.link({}, a, dir, "a"));
+    ASSERT_TRUE(fs.create_ops.link({}, a, dir, "a"));
     EXPECT_EQ(fs.stored("usage"), "3");
     EXPECT_EQ(fs.usage.entries, 4);
     fs.release(kRootFamily);

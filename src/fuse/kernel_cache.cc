@@ -182,6 +182,14 @@ bool KernelCache::only_inspects(std::int32_t pid) const {
          is_inspection(call);
 }
 
+bool KernelCache::only_checks_permissions(std::int32_t pid) const {
+  return pid > 0 && !rt::cancelled() && KernelStack::of(pid).checks_permissions();
+}
+
+bool KernelCache::checks_target_directory(std::int32_t pid) const {
+  return pid > 0 && !rt::cancelled() && KernelStack::of(pid).checks_target(/*directory=*/true);
+}
+
 bool KernelCache::maps_direct() const { return impl_->maps_direct; }
 
 void KernelCache::detach() {

@@ -60,6 +60,8 @@ class KernelCache final : public fs::KernelCache {
   std::vector<Ino> evict(std::vector<Ino> inodes) override;
   std::optional<LookupStep> lookup_step(std::int32_t pid) const override;
   bool only_inspects(std::int32_t pid) const override;
+  bool only_checks_permissions(std::int32_t pid) const override;
+  bool checks_target_directory(std::int32_t pid) const override;
   bool maps_direct() const override;
 
   struct Impl;

@@ -15,6 +15,7 @@
 #include "base/metrics.h"
 #include "meta/budget/budget.h"
 #include "meta/commit_batch.h"
+#include "meta/commit_speed.h"
 #include "meta/group_commit.h"
 #include "meta/schema/records.h"
 #include "rt/cancel.h"
@@ -32,9 +33,7 @@ constexpr Nanos kFirstLook = 1s, kLastLook = 5s;  // for an answer to whether it
 constexpr Nanos kProbeDeadline = 5s;
 constexpr Nanos kGather = 50ms;  // steps that nobody waits for may wait for company this long
 constexpr Nanos kFirstBackoff = 5ms, kLastBackoff = 1s, kSlowRetry = 500ms;
-constexpr Nanos kQueueTime = 50ms;  // the queue is about this much of etcd's present speed …
-constexpr std::size_t kLeastQueued = 4000;  // … but never less steps than that
-constexpr std::size_t kFixedOps = 3;        // two compares, the put of seq
+constexpr std::size_t kFixedOps = 3;  // two compares, the put of seq
 
 }  // namespace
 
@@ -63,7 +62,6 @@ struct CommitStream::Impl {
   void commit_to(StepNo step);
   void fence(const char* why);
   void back_off(Nanos& pause);
-  void note_speed(std::size_t steps, Nanos took);
   void lose(const Step& step) {
     for (const Mutation& m : step.mutations) lose(m.key);
   }
@@ -72,7 +70,8 @@ struct CommitStream::Impl {
   }
   void lose_in_flight();
 
-  bool full() const { return queue.size() >= queue_cap || queued_bytes >= limits.queued_bytes; }
+  std::size_t queue_cap() const { return std::min(limits.queued_steps, speed.queue_length()); }
+  bool full() const { return queue.size() >= queue_cap() || queued_bytes >= limits.queued_bytes; }
   bool urgent() const { return waiting > 0 || stopping || full() || batch_full; }
   CommitBatch::Room allowed() const { return {room.ops, std::min(room.bytes, kv.batch_bytes())}; }
   void hurry() {
@@ -93,12 +92,12 @@ struct CommitStream::Impl {
   std::size_t queued_bytes = 0;
   StepNo committed, appended, sent;  // sent: the highest number that was ever in a transaction
   Revision known_revision;
-  std::size_t queue_cap = kLeastQueued;
-  double steps_per_second = 0;
+  CommitSpeed speed;
   CommitBatch::Room room;  // shrinks when the server refuses
   CommitBatch batch;
   Txn txn;  // kept for its capacity
   Time last_sent{};
+  bool sending = false;  // from last_sent until the outcome is known
   Nanos patience = kPatience;
   std::size_t waiting = 0;  // fibers that wait for a commit
   GroupCommit company;
@@ -116,7 +115,9 @@ void CommitStream::Impl::run() {
     work_cond.wait([&] { return !queue.empty() || stopping || is_fenced; });
     if (queue.empty()) break;
     gather();
+    sending = true;
     if (!is_fenced) send();
+    sending = false;
     if (is_fenced) break;
   }
   ended = true;
@@ -174,9 +175,11 @@ void CommitStream::Impl::send() {
   last_sent = begin;
   in_flight = true;
   TxnOutcome outcome = kv.txn(txn, begin + patience);
+  const Nanos took = rt::now() - begin;
+  speed.await_postponement();
   in_flight = false;
   ++counters.transactions;
-  metrics::observe(metrics::Histogram::kEtcdTransaction, rt::now() - begin);
+  metrics::observe(metrics::Histogram::kEtcdTransaction, took);
   if (is_fenced) {  // by fence_now(): whatever became of it, nobody may be told any more
     batch.move_back(txn.success);
     return batch.clear();
@@ -184,8 +187,7 @@ void CommitStream::Impl::send() {
   if (outcome.done() && outcome.reply.succeeded) {
     counters.mutations += batch.ops();
     counters.folded += batch.folded();
-    const Nanos took = rt::now() - begin;
-    note_speed(batch.steps(), took);
+    speed.note_commit(batch.steps(), took);
     company.committed(waiting, took);
     patience = std::max<Nanos>(kPatience, 3 * took);
     full_logged = false;
@@ -242,6 +244,7 @@ void CommitStream::Impl::resolve() {
   Nanos pause = kFirstBackoff;
   for (Nanos look = kFirstLook;; look = std::min<Nanos>(look * 2, kLastLook)) {
     TxnOutcome outcome = kv.txn(read, rt::now() + look);
+    speed.await_postponement();
     if (is_fenced) return;
     if (outcome.done()) return settle(outcome.reply.ops, false);
     back_off(pause);
@@ -334,19 +337,10 @@ void CommitStream::Impl::back_off(Nanos& pause) {
   pause = std::min<Nanos>(pause * 2, kLastBackoff);
 }
 
-void CommitStream::Impl::note_speed(std::size_t steps, Nanos took) {
-  const double seconds = std::max(1e-5, std::chrono::duration<double>(took).count());
-  steps_per_second = steps_per_second * 0.9 + static_cast<double>(steps) / seconds * 0.1;
-  const auto by_time = static_cast<std::size_t>(steps_per_second *
-                                                std::chrono::duration<double>(kQueueTime).count());
-  queue_cap = std::min(limits.queued_steps, std::max(kLeastQueued, by_time));
-}
-
 CommitStream::CommitStream(Kv& kv, const Keys& keys, const Guard& guard, Limits limits,
                            Budget* budget)
     : impl_(std::make_unique<Impl>(kv, keys, guard, limits)) {
   impl_->budget = budget;
-  impl_->queue_cap = std::min(limits.queued_steps, kLeastQueued);
 }
 
 // Without stop() this is a crash: what is queued is lost.
@@ -441,6 +435,12 @@ Result<void> CommitStream::wait_committed(StepNo step) {
   if (step <= s.committed) return {};
   return Reason::kFenced;
 }
+
+Time CommitStream::postpone_commits(Time wanted) {
+  return impl_->speed.postpone(wanted, impl_->sending ? impl_->last_sent : rt::now());
+}
+
+Nanos CommitStream::latency() const { return impl_->speed.latency(); }
 
 StepNo CommitStream::last_appended() const { return impl_->appended; }
 StepNo CommitStream::last_committed() const { return impl_->committed; }

@@ -90,6 +90,11 @@ class CommitStream {
   Result<void> wait_committed(StepNo step);
   Result<void> sync() { return wait_committed(last_appended()); }
 
+  // Promises that no further step counts as committed before the returned time. That is `wanted`, or
+  // the time at which the next commit is expected if that is earlier.
+  Time postpone_commits(Time wanted);
+  Nanos latency() const;  // of a commit, on average; 0 before the first
+
   StepNo last_appended() const;
   StepNo last_committed() const;
   Revision known_revision() const;  // of the last commit whose reply arrived; 0 before the first

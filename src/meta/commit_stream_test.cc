@@ -61,6 +61,21 @@ struct Bed {
   CommitStream stream;
 };
 
+TEST(CommitStream, PostponesACommitByAtMostItsUsualLatency) {
+  run_sim(1, [](rt::Runtime& runtime) {
+    Bed bed(runtime, {}, {.latency_min = 2ms, .latency_max = 2ms});
+    EXPECT_EQ(bed.stream.postpone_commits(rt::now() + 1s), rt::now());
+    ASSERT_TRUE(bed.stream.wait_committed(bed.step("a", "1")));
+    EXPECT_EQ(bed.stream.latency(), 4ms);
+    EXPECT_EQ(bed.stream.postpone_commits(rt::now() + 1ms), rt::now() + 1ms);
+    const Time until = bed.stream.postpone_commits(rt::now() + 1s);
+    EXPECT_EQ(until, rt::now() + 4ms);
+    bed.kv.set_options({.latency_min = 10us, .latency_max = 10us});
+    ASSERT_TRUE(bed.stream.wait_committed(bed.step("a", "2")));
+    EXPECT_EQ(rt::now(), until);
+  });
+}
+
 TEST(CommitStream, FoldsWhatGathersAndCountsSteps) {
   run_sim(1, [](rt::Runtime& runtime) {
     Bed bed(runtime);

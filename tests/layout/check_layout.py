@@ -34,8 +34,8 @@ ORDER = ("base", "input", "rt", "meta", "block", "os", "volume", "replica", "che
 LEAVES = {"ctl": "fs", "csi": "fs"}  # a leaf and the last folder that it may use
 
 FS_ORDER = ("permissions", "durability", "lifecycle", "cache", "store", "quota", "file", "damage", "open", "kernel",
-            "load", "request", "advisory", "lifetime", "handoff", "bodies", "forward", "attributes", "data", "namespace",
-            "rejoin", "mount", "jobs", "snapshots", "volumes")
+            "load", "request", "advisory", "lifetime", "handoff", "bodies", "forward", "routing", "attributes", "data",
+            "namespace", "rejoin", "mount", "jobs", "snapshots", "volumes")
 
 KERNEL_HEADERS = ("fs/kernel/coherence.h", "fs/kernel/kernel_cache.h")  # the interface, and the seam below it
 KERNEL_WIRING = ("src/fs/components.h", "src/fs/filesystem.h")
@@ -102,7 +102,6 @@ LOCK_RULES = (
 MAX_LINES, MAX_TEST_LINES = 500, 1000
 MAX_SOURCES = 20
 MAX_CLASS_SOURCES = 3
-SPREAD_CLASSES = ("etcfs::fs::KernelCoherence",)  # exempt until its nested classes stand alone; never add a class
 # A definition starts in the first column. The group is the outermost class of the function's name.
 MEMBER_DEFINITION = re.compile(r"^(?!\s)(?:[^=({\n]|\([^()\n]*\))*?\b([A-Z]\w*)(?:<[^<>\n]*>)?(?:::\w+)*"
                                r"::(?:~?\w+|operator[^(\n]+)\(", re.M)
@@ -193,7 +192,7 @@ def class_violations(sources: dict[str, str]) -> list[str]:
             for owner in MEMBER_DEFINITION.findall(code):
                 homes.setdefault(f"{namespace}::{owner}", set()).add(name)
     return [f"{owner}: classes: members in {len(names)} sources, at most {MAX_CLASS_SOURCES}: {' '.join(sorted(names))}"
-            for owner, names in sorted(homes.items()) if len(names) > MAX_CLASS_SOURCES and owner not in SPREAD_CLASSES]
+            for owner, names in sorted(homes.items()) if len(names) > MAX_CLASS_SOURCES]
 
 
 def check_file(root, path, out):

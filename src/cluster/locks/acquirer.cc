@@ -44,7 +44,7 @@ Outcome Acquisition::attempt(const LockModes& needed) {
   if (lock_.request().state() == OwnRequest::State::kNone) {
     if (probably_uncontended()) return claim_optimistically(needed, extra);
     // A peer almost certainly holds the lock, and the request returns the view as well.
-    if (d_.history.contended(lock_.family(), rt::now()) && d_.store.can_request())
+    if (d_.sharing.is_contended(lock_.family()) && d_.store.can_request())
       return send_request(needed);
   }
   const Outcome outcome = read_view();
@@ -243,7 +243,7 @@ bool Acquisition::accept_grants(const LockModes& loaded, LockStore::Reply read) 
   // The grant's watch event can overtake an older read.
   const bool current = loaded == held || granted_at <= read.at;
   // Under contention, files that the releaser has added unasked are not worth another read.
-  const bool partial_suffices = d_.history.contended(lock_.family(), rt::now()) &&
+  const bool partial_suffices = d_.sharing.is_contended(lock_.family()) &&
                                 loaded.names == target.names && !missing(held, loaded).files.none();
   read.data.partial = !loaded.covers(target);
   if (!current || (read.data.partial && !partial_suffices)) {
@@ -331,6 +331,7 @@ Result<void> Acquirer::acquire(const LockNeed& need) {
       if (rt::now() - std::max(begin, membership_.deadline()) >= d_.options.soft)
         return Reason::kTimeout;
   }
+  if (waiter.rerouted()) return Reason::kRerouted;
   if (waiter.satisfied()) return {};
   return lifecycle_.status();
 }

@@ -10,6 +10,7 @@
 #include "cluster/locks/mirrors.h"
 #include "cluster/locks/record_writer.h"
 #include "cluster/locks/stale_records.h"
+#include "cluster/sharing/sharing.h"
 
 namespace etcfs::cluster::locks {
 
@@ -21,7 +22,7 @@ class Acquisition {
     LockStore& store;
     RecordWriter& writer;
     const RequestMirror& requests;
-    const HandoffHistory& history;
+    const Sharing& sharing;
     const StaleRecords& stale;
     const Holders& holders;
     const LockOptions& options;
@@ -57,7 +58,7 @@ class Acquisition {
   Outcome observe(LockStore::Reply& reply);
   Outcome read_view();
   Outcome decide(LockModes needed, Extra extra);
-  bool is_stalled() const { return lock_.waiters().longest_wait() >= d_.options.stall(); }
+  bool is_stalled() const { return lock_.waiters().longest_wait() >= d_.options.stall; }
   LockModes free_part(const FileModes& blocked) const;
 
   bool probably_uncontended() const;

@@ -9,9 +9,6 @@ using Kind = meta::LoanRequest::Kind;
 using Verdict = meta::LoanReply::Verdict;
 
 constexpr Nanos kBorrowPause = 2ms, kReturnInterval = 20ms;
-// A closed file goes back after these times. An exclusive loan would delay the next node's lookup,
-// whereas a shared one delays only a change.
-constexpr Nanos kExclusiveIdle = 10ms, kSharedIdle = 2s;
 constexpr Nanos kRecordIdle = 500ms;
 constexpr std::size_t kMaxBorrowedFiles = 256;
 
@@ -169,7 +166,10 @@ meta::Loans Borrower::idle_loans(const FamilyLock& lock, bool all) const {
   for (const auto& [index, file] : borrowing.files) {
     const LoanClient::Use use = d_.client.use_of(Ino(lock.family(), index));
     const bool exclusive = lock.held().files.at(index) == LockMode::kExclusive;
-    const Time due = std::max(use.last, file.since) + (exclusive ? kExclusiveIdle : kSharedIdle);
+    // An exclusive loan would delay the next node's lookup, whereas a shared one delays only a
+    // change.
+    const Time due =
+        std::max(use.last, file.since) + (exclusive ? d_.tuning.loan_idle : d_.tuning.memory);
     by_due.emplace_back(use.open ? Time::max() : due, index);
   }
   std::ranges::sort(by_due);

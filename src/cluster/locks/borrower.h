@@ -22,6 +22,7 @@ class Borrower {
     const InheritedLoans& inherited;
     Lifecycle& lifecycle;
     LoanClient& client;
+    const SharingTuning& tuning;
   };
   explicit Borrower(const Deps& deps) : d_(deps) {}
 

@@ -8,27 +8,7 @@
 namespace etcfs::cluster::locks {
 namespace {
 
-// A holder is idle after kIdleGap without an operation. After a burst it gets longer, because its
-// process may only have been preempted.
-constexpr Nanos kIdleGap = 1ms, kIdleGapAfterBurst = 6ms;
-constexpr std::uint32_t kBurstOperations = 32;
-constexpr Nanos kShortestTurn = 20ms;
-// A node that joins the contention needs several turns for its first call, so those are short.
-constexpr Nanos kFirstTurn = 8ms;
-constexpr int kAgePerTurnLength = 6;
-// A node that streams to or from a file is idle after as long as a handoff takes. Its turn is long
-// enough for handoffs to take a small share of the time.
-constexpr Nanos kMaxStreamIdleGap = 10ms;
-constexpr int kTurnPerHandoffCost = 8, kTurnPerAbsence = 2;
-// A release may wait this long for the kernel to process a cacheable reply. Names are worth caching
-// if the directory stays for longer, and the node has shown that it will use them.
-constexpr Nanos kQuietTenure = 50ms;
-constexpr unsigned kTenuresPerQuietOne = 4;  // one change can take several handoffs
-constexpr std::uint64_t kBusyTenureOperations = 16;
 constexpr unsigned kMaxTurnDoublings = 6;
-constexpr Nanos kSpreadWindow = 3s;
-constexpr unsigned kSpreadRequests = 3;
-constexpr Nanos kContentionWindow = 3s, kInterruptedLoadWindow = 60s;
 
 // The live holders other than `requester` whose records conflict with `modes`.
 std::map<HolderId, LockModes> blockers(const Records& records, const Holders& holders,
@@ -197,16 +177,6 @@ std::vector<Grant> plan_grants(const LockModes& held, const LockModes& keep,
   return grants;
 }
 
-bool SpreadDetector::observe(const FileModes& requested, Time now) {
-  if (now - last_at_ > kSpreadWindow) distinct_ = 0;
-  if (!requested.none()) {
-    if (requested != last_) ++distinct_;
-    last_ = requested;
-    last_at_ = now;
-  }
-  return distinct_ >= kSpreadRequests;
-}
-
 void Turn::begin(Phase phase, Nanos cost, Time now) {
   phase_ = phase;
   cost_ = cost;
@@ -233,110 +203,43 @@ void Turn::unreserve(Purpose purpose) {
   if (purpose == Purpose::kDirectoryLoad) --loads_;
 }
 
-Time Turn::end(const LockOptions& options, const Demand& demand, unsigned interrupted_loads,
+Time Turn::end(const SharingTuning& tuning, const Demand& demand, unsigned interrupted_loads,
                Pace pace) const {
   // An interrupted load or operation starts over, and might never finish in turns of one length.
   const unsigned doublings = std::max(setbacks_, loading() ? interrupted_loads : 0);
-  const Time latest = began_ + options.maximum_hold * (1 << std::min(doublings, kMaxTurnDoublings));
+  const Time latest = began_ + tuning.longest_turn * (1 << std::min(doublings, kMaxTurnDoublings));
   if (reserved()) return latest;
   if (phase_ == Phase::kUnused) return began_;
 
-  const Nanos share = options.round / std::max<std::int64_t>(1, std::int64_t(demand.waiters));
+  const Nanos share = tuning.round / std::max<std::int64_t>(1, std::int64_t(demand.waiters));
   const auto length = [&](Nanos usual) {
-    const Nanos minimum = std::min(usual, std::max(share, kShortestTurn));
-    return std::min(std::max<Nanos>(minimum, 2 * cost_), options.maximum_hold);
+    const Nanos minimum = std::min(usual, std::max(share, tuning.shortest_turn));
+    return std::min(std::max<Nanos>(minimum, 2 * cost_), tuning.longest_turn);
   };
-  if (phase_ == Phase::kAwaited)
-    return std::min(latest, awaited_since_ + length(options.minimum_hold));
+  if (phase_ == Phase::kAwaited) return std::min(latest, awaited_since_ + length(tuning.turn));
   const bool writers = demand.directory_writers_only;
   if (!writers && pace != Pace::kOccasional)
-    return end_of_stream(options, demand, length(options.minimum_hold));
-  const bool burst = served_ >= kBurstOperations || pace != Pace::kOccasional;
-  const Nanos idle_gap = writers && burst ? kIdleGapAfterBurst : kIdleGap;
-  const Nanos usual = std::min(writers ? options.changers_hold : options.minimum_hold,
-                               std::max(kFirstTurn, demand.age / kAgePerTurnLength));
+    return end_of_stream(tuning, demand, length(tuning.turn));
+  // The process of a busy holder may only have been preempted.
+  const bool busy = served_ >= tuning.busy_requests || pace != Pace::kOccasional;
+  const Nanos idle_gap = writers && busy ? tuning.busy_idle_gap : tuning.idle_gap;
+  const Nanos usual = std::min(writers ? tuning.writers_turn : tuning.turn,
+                               std::max(tuning.first_turn, demand.age / tuning.age_per_turn));
   return std::min(first_served_ + length(usual), last_served_ + idle_gap);
 }
 
-// The turn grows only as far as the peers' turns do. A peer that returns the lock at once would
-// gain nothing from a longer turn of its own, and would only wait longer.
-Time Turn::end_of_stream(const LockOptions& options, const Demand& demand, Nanos usual) const {
+// The turn is long enough for handoffs to take a small share of the time, but grows only as far as
+// the peers' turns do. A peer that returns the lock at once would gain nothing from a longer turn
+// of its own, and would only wait longer.
+Time Turn::end_of_stream(const SharingTuning& tuning, const Demand& demand, Nanos usual) const {
   const Nanos cost = demand.previous.cost + 2 * cost_;
   const Nanos absence = began_ - std::min(began_, demand.previous.ended);
-  const Nanos share = options.round / std::max<std::int64_t>(1, std::int64_t(demand.waiters));
-  const Nanos grown = std::min({kTurnPerHandoffCost * cost,
-                                kTurnPerAbsence * std::min(absence, options.maximum_hold), share,
-                                options.maximum_hold});
+  const Nanos share = tuning.round / std::max<std::int64_t>(1, std::int64_t(demand.waiters));
+  const Nanos grown = std::min({tuning.turn_per_handoff * cost,
+                                tuning.turn_per_absence * std::min(absence, tuning.longest_turn),
+                                share, tuning.longest_turn});
   return std::min(first_served_ + std::max(usual, grown),
-                  last_served_ + std::clamp(cost, kIdleGap, kMaxStreamIdleGap));
-}
-
-void HandoffHistory::note_handoff(Family family, bool interrupted_load, Time now) {
-  Handoffs& handoffs = families_[family];
-  if (handoffs.last == Time{} || now - handoffs.last > kContentionWindow) handoffs.first = now;
-  handoffs.previous = std::exchange(handoffs.last, now);
-  if (interrupted_load) ++handoffs.interrupted_loads;
-}
-
-void HandoffHistory::note_directory_lost(Family family, Nanos undisturbed, Time now) {
-  Handoffs& handoffs = families_[family];
-  handoffs.previous_loss = std::exchange(handoffs.last_loss, now);
-  handoffs.quiet_credit = undisturbed >= kQuietTenure
-                              ? kTenuresPerQuietOne
-                              : handoffs.quiet_credit - std::min(handoffs.quiet_credit, 1U);
-}
-
-void HandoffHistory::note_released(Family family, PastRelease release) {
-  if (const auto it = families_.find(family); it != families_.end()) it->second.release = release;
-}
-
-void HandoffHistory::note_load_completed(Family family) {
-  if (const auto it = families_.find(family); it != families_.end())
-    it->second.interrupted_loads = 0;
-}
-
-void HandoffHistory::expire(Time now) {
-  std::erase_if(families_, [&](const auto& item) {
-    const Handoffs& handoffs = item.second;
-    return now - handoffs.last >
-           (handoffs.interrupted_loads > 0 ? kInterruptedLoadWindow : kContentionWindow);
-  });
-}
-
-bool HandoffHistory::contended(Family family, Time now) const {
-  const auto it = families_.find(family);
-  if (it == families_.end()) return false;
-  const Handoffs& handoffs = it->second;
-  return handoffs.previous != Time{} && handoffs.last - handoffs.previous <= kContentionWindow &&
-         now - handoffs.last <= kContentionWindow;
-}
-
-bool HandoffHistory::names_contended(Family family, const Tenure& tenure, Time now) const {
-  const auto it = families_.find(family);
-  if (it == families_.end()) return false;
-  const Handoffs& handoffs = it->second;
-  if (handoffs.previous_loss == Time{} ||
-      handoffs.last_loss - handoffs.previous_loss > kContentionWindow ||
-      now - handoffs.last_loss > kContentionWindow)
-    return false;
-  const bool quiet = handoffs.quiet_credit > 0 || now - tenure.since >= kQuietTenure;
-  return !quiet || tenure.served < kBusyTenureOperations;
-}
-
-PastRelease HandoffHistory::last_release(Family family) const {
-  const auto it = families_.find(family);
-  return it == families_.end() ? PastRelease{} : it->second.release;
-}
-
-Nanos HandoffHistory::age(Family family, Time now) const {
-  const auto it = families_.find(family);
-  const bool recent = it != families_.end() && now - it->second.last <= kContentionWindow;
-  return recent ? now - it->second.first : Nanos{0};
-}
-
-unsigned HandoffHistory::interrupted_loads(Family family) const {
-  const auto it = families_.find(family);
-  return it == families_.end() ? 0 : it->second.interrupted_loads;
+                  last_served_ + std::max(tuning.idle_gap, std::min(cost, tuning.busy_idle_gap)));
 }
 
 }  // namespace etcfs::cluster::locks

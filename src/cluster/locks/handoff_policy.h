@@ -9,6 +9,7 @@
 
 #include "cluster/lock_client.h"
 #include "cluster/locks/family_view.h"
+#include "cluster/sharing/policy.h"
 
 namespace etcfs::cluster::locks {
 
@@ -41,12 +42,6 @@ LockModes widen(const FamilyView& view, const Holders& holders, LockModes target
                 LockMode files);
 
 // What to release, and to whom.
-
-// A completed handoff to a peer.
-struct PastRelease {
-  Time ended{};
-  Nanos cost{};  // from the end of the turn to the commit
-};
 
 // The requests of live peers that conflict with a held lock.
 struct Demand {
@@ -82,18 +77,6 @@ std::vector<Grant> plan_grants(const LockModes& held, const LockModes& keep,
                                const Requests& requests, const Holders& holders,
                                bool may_guard = false);
 
-// Detects peers that request the files of one family one after another.
-class SpreadDetector {
- public:
-  // Notes the files requested at one handoff. Returns true if the others are likely to follow.
-  bool observe(const FileModes& requested, Time now);
-
- private:
-  FileModes last_;
-  Time last_at_{};
-  unsigned distinct_ = 0;
-};
-
 // When to release.
 
 // How this node has used a lock since it last acquired a part of it.
@@ -124,7 +107,7 @@ class Turn {
   void unreserve(Purpose purpose);
 
   // The earliest time to release the lock to `demand`. Later operations may move it.
-  Time end(const LockOptions& options, const Demand& demand, unsigned interrupted_loads,
+  Time end(const SharingTuning& tuning, const Demand& demand, unsigned interrupted_loads,
            Pace pace = Pace::kOccasional) const;
 
   bool has_served() const { return served_ > 0; }
@@ -133,7 +116,7 @@ class Turn {
   bool loading() const { return loads_ > 0; }
 
  private:
-  Time end_of_stream(const LockOptions& options, const Demand& demand, Nanos usual) const;
+  Time end_of_stream(const SharingTuning& tuning, const Demand& demand, Nanos usual) const;
 
   Phase phase_ = Phase::kUnused;
   std::uint32_t served_ = 0;
@@ -141,45 +124,6 @@ class Turn {
   unsigned setbacks_ = 0;
   Time began_{}, awaited_since_{}, first_served_{}, last_served_{};
   Nanos cost_{};
-};
-
-// One holding of a directory, in any modes.
-struct Tenure {
-  Time since{};
-  std::uint64_t served = 0;  // operations in the family
-};
-
-// This node's recent handoffs to peers. Unlike a Turn, they outlive the lock.
-class HandoffHistory {
- public:
-  void note_handoff(Family family, bool interrupted_load, Time now);
-  // These two follow note_handoff(). No writer had wanted the directory for `undisturbed`.
-  void note_directory_lost(Family family, Nanos undisturbed, Time now);
-  void note_released(Family family, PastRelease release);
-  void note_load_completed(Family family);
-  void expire(Time now);
-
-  // False for most families, which saves the caller of contended() from reading the clock.
-  bool knows(Family family) const { return families_.contains(family); }
-  // True shortly after two handoffs in quick succession.
-  bool contended(Family family, Time now) const;
-  // The same for losses of the directory, unless they leave a busy node long quiet periods.
-  bool names_contended(Family family, const Tenure& tenure, Time now) const;
-  PastRelease last_release(Family family) const;
-  // The time since the first of the current series of handoffs.
-  Nanos age(Family family, Time now) const;
-  // The number of consecutive directory loads that a handoff has interrupted.
-  unsigned interrupted_loads(Family family) const;
-
- private:
-  struct Handoffs {
-    Time first{}, previous{}, last{};
-    unsigned interrupted_loads = 0;
-    PastRelease release;
-    Time previous_loss{}, last_loss{};  // of the directory
-    unsigned quiet_credit = 0;          // a quiet tenure vouches for this many more
-  };
-  std::map<Family, Handoffs> families_;
 };
 
 }  // namespace etcfs::cluster::locks

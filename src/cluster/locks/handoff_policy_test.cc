@@ -150,14 +150,6 @@ TEST(LockHandoff, OnlyExclusivelyHeldFilesAreGranted) {
             FileModes::range(20, 29, kS));
 }
 
-TEST(LockHandoff, ThreeDifferentFileRequestsAreASpread) {
-  SpreadDetector detector;
-  for (std::uint32_t index : {1, 1, 2})
-    EXPECT_FALSE(detector.observe(FileModes::one(index, kX), kStart));
-  EXPECT_TRUE(detector.observe(FileModes::one(3, kX), kStart + 3s));
-  EXPECT_FALSE(detector.observe(FileModes::one(4, kX), kStart + 7s));
-}
-
 TEST(LockTurn, AwaitedTurnLastsTwiceItsCostWithinTheLimits) {
   Turn turn;
   for (const auto& [cost, length] : {std::pair{1ms, 40ms}, {30ms, 60ms}, {500ms, 200ms}}) {
@@ -207,37 +199,13 @@ TEST(LockTurn, StreamGrowsWithTheCostOfAHandoffAndThePeersTurn) {
     return turn.end({}, demand, 0, Pace::kSteady) - kStart;
   };
   EXPECT_EQ(end(3ms, 1s, 0ms), 5ms);
-  EXPECT_EQ(end(50ms, 1s, 0ms), 10ms);
+  EXPECT_EQ(end(50ms, 1s, 0ms), 6ms);
   EXPECT_EQ(end(1ms, 1s, 1s), 40ms);
   EXPECT_EQ(end(10ms, 1s, 1s), 96ms);
   EXPECT_EQ(end(50ms, 1s, 1s), 200ms);
   EXPECT_EQ(end(50ms, 1s, 1s, 5), 50ms);
   EXPECT_EQ(end(50ms, 30ms, 1s), 60ms);
   EXPECT_EQ(end(50ms, 3ms, 1s), 40ms);
-}
-
-TEST(LockHandoffHistory, NamesAreContendedUnlessABusyNodeHasQuietTenures) {
-  const Family family{7};
-  HandoffHistory history;
-  const Tenure busy{kStart, 16}, idle{kStart, 15};
-  const auto lose = [&](Nanos undisturbed) {
-    history.note_handoff(family, false, kStart);
-    history.note_directory_lost(family, undisturbed, kStart);
-  };
-  history.note_handoff(family, false, kStart);
-  lose(1ms);
-  EXPECT_FALSE(history.names_contended(family, idle, kStart));
-  lose(1ms);
-  EXPECT_TRUE(history.names_contended(family, busy, kStart + 49ms));
-  EXPECT_FALSE(history.names_contended(family, busy, kStart + 50ms));
-  lose(50ms);
-  EXPECT_TRUE(history.names_contended(family, idle, kStart));
-  for (int i = 0; i < 4; ++i) {
-    EXPECT_FALSE(history.names_contended(family, busy, kStart));
-    lose(1ms);
-  }
-  EXPECT_TRUE(history.names_contended(family, busy, kStart));
-  EXPECT_FALSE(history.names_contended(family, idle, kStart + 4s));
 }
 
 TEST(LockTurn, SetbacksDoubleTheMaximumUntilTheReservationsEnd) {
@@ -261,23 +229,6 @@ TEST(LockTurn, InterruptedLoadsExceedTheMaximum) {
   EXPECT_EQ(turn.end({}, {}, 99), kStart + 64 * 200ms);
   turn.unreserve(Turn::Purpose::kDirectoryLoad);
   EXPECT_EQ(turn.end({}, {}, 2), kStart + 200ms);
-}
-
-TEST(LockHandoffHistory, InterruptedLoadsOutlastContention) {
-  const Family family{7};
-  HandoffHistory history;
-  history.note_handoff(family, true, kStart);
-  EXPECT_FALSE(history.contended(family, kStart));
-  history.note_handoff(family, true, kStart + 1s);
-  EXPECT_TRUE(history.contended(family, kStart + 4s));
-  EXPECT_EQ(history.age(family, kStart + 4s), 4s);
-  EXPECT_FALSE(history.contended(family, kStart + 5s));
-  EXPECT_EQ(history.age(family, kStart + 5s), 0s);
-  history.expire(kStart + 30s);
-  EXPECT_EQ(history.interrupted_loads(family), 2u);
-  history.note_load_completed(family);
-  history.expire(kStart + 30s);
-  EXPECT_FALSE(history.knows(family));
 }
 
 }  // namespace

@@ -46,9 +46,7 @@ meta::LoanReply Lender::lend(const peer::PeerId& borrower, const meta::LoanReque
   const auto has_mode = [&](LockMode mode) {
     return std::ranges::find(loans, mode, &meta::Loan::mode) != loans.end();
   };
-  if (has_mode(LockMode::kNone) ||
-      !d_.client.await_lending(request.family, has_mode(LockMode::kExclusive)))
-    return {};
+  if (has_mode(LockMode::kNone) || !d_.client.await_lending(request.family)) return {};
   const LockTable::Pin lock(d_.table, request.family);
   const Busy busy(*this, request.family, loans);
   if (!may_lend(*lock)) return {LoanVerdict::kRetry};

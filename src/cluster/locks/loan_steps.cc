@@ -5,8 +5,7 @@
 namespace etcfs::cluster::locks {
 namespace {
 
-// An open file is given up after a pause in its use, or at the end of a turn.
-constexpr Nanos kLoanPause = 1ms, kLoanTurn = 20ms, kLoanTurnPoll = 250us;
+constexpr Nanos kLoanTurnPoll = 250us;
 
 }  // namespace
 
@@ -32,14 +31,15 @@ bool LoanSteps::await(FamilyLock& lock, RecordState change) const {
   return !d_.lifecycle.ended();
 }
 
+// An open file is given up after a gap in its use, or at the end of a turn.
 void LoanSteps::await_pause(FamilyLock& lock, const meta::Loans& files) const {
   const auto in_use = [&](const meta::Loan& loan) {
     if (lock.held().files.at(loan.index) == LockMode::kNone) return false;
     if (lock.turn().reserved() || lock.waiters().is_about_to_use(loan.index)) return true;
     const LoanClient::Use use = d_.client.use_of(Ino(lock.family(), loan.index));
-    return use.open && rt::now() < use.last + kLoanPause;
+    return use.open && rt::now() < use.last + d_.tuning.idle_gap;
   };
-  const Time end = rt::now() + kLoanTurn;
+  const Time end = rt::now() + d_.tuning.shortest_turn;
   while (rt::now() < end && std::ranges::any_of(files, in_use)) rt::sleep_for(kLoanTurnPoll);
 }
 

@@ -22,6 +22,7 @@ class LoanSteps {
     const Lifecycle& lifecycle;
     LoanClient& client;
     OnAcquired on_acquired;
+    const SharingTuning& tuning;
   };
   explicit LoanSteps(Deps deps) : d_(std::move(deps)) {}
 

@@ -55,10 +55,10 @@ void WaitQueue::satisfy(const LockModes& usable) {
   progress_.notify_all();
 }
 
-void WaitQueue::dismiss() {
+void WaitQueue::reroute() {
   for (Waiter* waiter : waiters_)
-    if (!waiter->satisfied_ && waiter->need_.dismissed)
-      *waiter->need_.dismissed = waiter->satisfied_ = true;
+    if (!waiter->satisfied_ && waiter->need_.reroutable)
+      waiter->rerouted_ = waiter->satisfied_ = true;
   progress_.notify_all();
 }
 
@@ -239,7 +239,7 @@ FamilyLock& LockTable::row(Family family) {
 
 void LockTable::set_held(FamilyLock& lock, const LockModes& modes) {
   const bool was_held = lock.lru_hook_.is_linked();
-  if (lock.held_.names == LockMode::kNone) lock.directory_tenure_ = {.since = rt::now()};
+  if (lock.held_.names == LockMode::kNone) lock.directory_holding_ = {.since = rt::now()};
   lock.held_ = modes;
   lock.release_.reset();
   const bool is_held = !modes.none() || lock.has_loans();

@@ -27,13 +27,14 @@ class WaitQueue {
     Waiter(const Waiter&) = delete;
     Waiter& operator=(const Waiter&) = delete;
     bool satisfied() const { return satisfied_; }
+    bool rerouted() const { return rerouted_; }
 
    private:
     friend class WaitQueue;
     WaitQueue& queue_;
     const LockNeed need_;
     const Time since_;
-    bool satisfied_ = false;
+    bool satisfied_ = false, rerouted_ = false;
     std::optional<Serial> first_query_;  // the first one that was sent during this wait
   };
 
@@ -55,7 +56,7 @@ class WaitQueue {
   void satisfy(const LockModes& usable);
   rt::Condition& progress() { return progress_; }
 
-  void dismiss();  // those with LockNeed::dismissed
+  void reroute();  // ends the waits that allow it
 
   // A request is about to be sent. Returns true if it can be a query, which all waiters must allow.
   bool begin_query(Serial serial);
@@ -122,8 +123,7 @@ class FamilyLock {
   OwnRecords& records() { return records_; }
   InPlaceMarks& marks() { return marks_; }
   Turn& turn() { return turn_; }
-  SpreadDetector& spread() { return spread_; }
-  const Tenure& directory_tenure() const { return directory_tenure_; }
+  const Holding& directory_holding() const { return directory_holding_; }
 
   bool pinned() const { return activity_ != nullptr; }
   bool requesting() const { return pinned() && activity_->request.pending(); }
@@ -160,7 +160,7 @@ class FamilyLock {
   std::unique_ptr<Lending> lending_;
   std::unique_ptr<Borrowing> borrowing_;
   Turn turn_;
-  Tenure directory_tenure_;
+  Holding directory_holding_;
   Time lru_touched_{};
   StateMachine<RecordState> record_state_;
   StateMachine<AcquisitionState> acquisition_;
@@ -170,7 +170,6 @@ class FamilyLock {
   Revision uncontended_at_;
   OwnRecords records_;
   InPlaceMarks marks_;
-  SpreadDetector spread_;
   std::unique_ptr<Activity> activity_;
   boost::intrusive::list_member_hook<> lru_hook_;
 };
@@ -235,7 +234,7 @@ class LockTable {
 
   void note_served(FamilyLock& lock, Time now) {
     lock.turn_.note_served(now);
-    ++lock.directory_tenure_.served;
+    ++lock.directory_holding_.served;
     if (now - lock.lru_touched_ > kLruResolution) touch(lock);
   }
   // Invalidates `lock` unless it is held, pinned, reserved, queued or committing.

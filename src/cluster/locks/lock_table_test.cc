@@ -44,18 +44,17 @@ TEST_F(LockTableTest, DirectTransactionsWaitUntilEveryReleaseHasCommitted) {
     EXPECT_TRUE(lock->can_begin(state));
 }
 
-TEST_F(LockTableTest, DismissalEndsOnlyUnsatisfiedWaitsThatAllowIt) {
+TEST_F(LockTableTest, ReroutingEndsOnlyUnsatisfiedWaitsThatAllowIt) {
   WaitQueue queue;
-  bool reader_dismissed = false, writer_dismissed = false;
-  const WaitQueue::Waiter reader(queue, {.modes = kReadDirectory, .dismissed = &reader_dismissed});
-  const WaitQueue::Waiter writer(queue, {.modes = kEverything, .dismissed = &writer_dismissed});
+  const WaitQueue::Waiter reader(queue, {.modes = kReadDirectory, .reroutable = true});
+  const WaitQueue::Waiter writer(queue, {.modes = kEverything, .reroutable = true});
   const WaitQueue::Waiter other(queue, {.modes = kEverything});
   queue.satisfy(kReadDirectory);
-  queue.dismiss();
+  queue.reroute();
   EXPECT_TRUE(reader.satisfied());
-  EXPECT_FALSE(reader_dismissed);
+  EXPECT_FALSE(reader.rerouted());
   EXPECT_TRUE(writer.satisfied());
-  EXPECT_TRUE(writer_dismissed);
+  EXPECT_TRUE(writer.rerouted());
   EXPECT_FALSE(other.satisfied());
 }
 

@@ -60,7 +60,7 @@ struct Parts {
   Node node{server, kSelf.node};
   LockOptions options;
   LockCounters counters;
-  HandoffHistory history;
+  Sharing sharing;
   Time writes_end{};
   int flushes = 0;
   std::string events;
@@ -92,7 +92,7 @@ struct Parts {
       {table, store, writer, *node.stream, requests, holders, lifecycle, node.client, counters}};
   OnAcquired install = std::bind_front(&LockTable::acquire, &table);
   InheritedLoans loans;
-  Acquisition::Deps acquisition{store,   writer,  requests, history, stale,
+  Acquisition::Deps acquisition{store,   writer,  requests, sharing, stale,
                                 holders, options, counters, install, loans};
 };
 
@@ -275,9 +275,9 @@ TEST(LockReleaser, OneCommitReleasesGrantsAndRequestsAgain) {
 
 TEST(LockRevoker, WaitsForTheRestoreAndThenForTheEndOfTheTurn) {
   with_restarted_parts([](Parts& p) {
-    Revoker revoker({p.table, p.releaser, p.history, p.requests, p.holders, p.lifecycle,
+    Revoker revoker({p.table, p.releaser, p.sharing, p.requests, p.holders, p.lifecycle,
                      p.node.client, p.options});
-    const Time turn_end = rt::now() + p.options.maximum_hold;
+    const Time turn_end = rt::now() + p.options.sharing.longest_turn;
     FamilyLock& lock = p.hold(kOne);
     lock.turn().reserve(Turn::Purpose::kOperation);
     p.put_request(kOne, kPeer, kBothS);

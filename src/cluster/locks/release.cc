@@ -164,7 +164,7 @@ void Revoker::check(Family family) {
 LockModes Revoker::keepable(const FamilyLock& lock) const {
   const Requests& requests = d_.requests.of(lock.family());
   LockModes keep = max_keep(lock.claimed(), requests, d_.holders, lock.requesting());
-  if (!lock.requesting() || lock.waiters().longest_wait() < d_.options.stall()) return keep;
+  if (!lock.requesting() || lock.waiters().longest_wait() < d_.options.stall) return keep;
   // A stalled request keeps from the younger ones only what its operations need.
   return merge(max_keep(lock.claimed(), requests, d_.holders, /*requesting=*/false),
                intersect(keep, lock.waiters().needed()));
@@ -182,8 +182,12 @@ Pace Revoker::pace_of(const FamilyLock& lock, const Demand& demand) const {
 
 Demand Revoker::demand_for(const FamilyLock& lock) const {
   Demand demand = demand_on(lock.claimed(), d_.requests.of(lock.family()), d_.holders);
-  if (demand.modes.names != LockMode::kNone) demand.age = d_.history.age(lock.family(), rt::now());
-  demand.previous = d_.history.last_release(lock.family());
+  const FamilyHistory& history = d_.sharing.note_shared(lock.family());
+  if (d_.client.is_served_elsewhere(lock.family()))
+    demand.age = {};
+  else if (demand.modes.names != LockMode::kNone)
+    demand.age = d_.sharing.policy().age_of_contention(history, rt::now());
+  demand.previous = history.release;
   return demand;
 }
 
@@ -205,8 +209,8 @@ void Revoker::run(FamilyLock& lock) {
       directory_wanted = std::min(directory_wanted, rt::now());
     const Pace pace = pace_of(lock, demand);
     if (pace == Pace::kInRequest) lock.turn().note_in_request(rt::now());
-    const Time end =
-        lock.turn().end(d_.options, demand, d_.history.interrupted_loads(family), pace);
+    const Time end = lock.turn().end(d_.sharing.tuning(), demand,
+                                     d_.sharing.note_shared(family).interrupted_loads, pace);
     const bool just_polled = std::exchange(polled, false);
     if (rt::now() < end && !lock.borrowing()) {
       lock.changed().wait_until(end);
@@ -243,8 +247,12 @@ void Revoker::hand_off(FamilyLock& lock, const Demand& demand, Time directory_wa
   const Family family = lock.family();
   const Time begin = rt::now();
   lock.revocation().enter(RevocationState::kHandingOff);
-  const bool interrupts_load = lock.turn().loading();
-  const bool spread = lock.spread().observe(demand.modes.files, begin);
+  const SharingTuning& tuning = d_.sharing.tuning();
+  FamilyHistory& history = d_.sharing.note_shared(family);
+  history.note_handoff(tuning, demand.modes.files, begin);
+  history.interrupted_loads += lock.turn().loading();
+  const bool spread = d_.sharing.policy().is_spreading(history);
+  d_.client.on_handoff(family, demand.waiters);
   const LockModes most = intersect(keepable(lock), lock.held());
   const LockModes keep =
       lock.borrowing()
@@ -252,12 +260,12 @@ void Revoker::hand_off(FamilyLock& lock, const Demand& demand, Time directory_wa
           : intersect(d_.client.choose_keep(family, lock.held(), most, demand.modes, spread), most);
   const bool loses_directory =
       lock.held().names != LockMode::kNone && keep.names == LockMode::kNone;
-  const Nanos undisturbed = std::min(directory_wanted, begin) - lock.directory_tenure().since;
+  const Nanos undisturbed = std::min(directory_wanted, begin) - lock.directory_holding().since;
   const std::optional<StepNo> step = d_.releaser.release(lock, keep);
-  d_.history.note_handoff(family, interrupts_load, rt::now());
-  if (loses_directory) d_.history.note_directory_lost(family, undisturbed, rt::now());
+  if (loses_directory)
+    d_.sharing.note_shared(family).note_directory_lost(tuning, undisturbed, rt::now());
   if (step) d_.releaser.commit_now(*step);
-  d_.history.note_released(family, {.ended = rt::now(), .cost = rt::now() - begin});
+  d_.sharing.note_shared(family).release = {.ended = rt::now(), .cost = rt::now() - begin};
   lock.revocation().enter(RevocationState::kPending);
 }
 

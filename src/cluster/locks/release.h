@@ -9,6 +9,7 @@
 
 #include "cluster/locks/mirrors.h"
 #include "cluster/locks/record_writer.h"
+#include "cluster/sharing/sharing.h"
 
 namespace etcfs::cluster::locks {
 
@@ -63,7 +64,7 @@ class Revoker {
   struct Deps {
     LockTable& table;
     Releaser& releaser;
-    HandoffHistory& history;
+    Sharing& sharing;
     RequestMirror& requests;
     const Holders& holders;
     Lifecycle& lifecycle;

@@ -15,7 +15,7 @@ Advisory::Advisory(const Deps& deps)
                       return tenures_.is_own(id) ? master_mode_.store_all()
                                                  : client_mode_.store_all(id);
                     },
-                .wanted = [this](Ino ino) { activity_.pause(ino.family(), rt::now()); }}) {}
+                .wanted = [this](Ino ino) { d_.sharing.note_master_failed(ino.family()); }}) {}
 
 void Advisory::start() {
   d_.channel.serve(peer::Service::kAdvisoryLocks,

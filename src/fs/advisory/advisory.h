@@ -27,6 +27,7 @@ class Advisory {
     Damage& damage;
     OpenReferences& open_refs;
     OperationRunner& runner;
+    cluster::Sharing& sharing;
     std::uint64_t generation;
   };
   explicit Advisory(const Deps& deps);
@@ -86,13 +87,12 @@ class Advisory {
   LockNode node_{{d_.guard, d_.membership, d_.cache, tenures_, d_.generation}};
   LockFiles files_{{d_.kv, d_.keys, d_.guard, d_.stream, d_.cache, d_.damage, node_}};
   LocalLocks local_{d_.memory};
-  LockActivity activity_;
   LocalMode local_mode_{
       {d_.stream, d_.membership, d_.lifecycle, d_.lease, d_.cache, d_.open_refs, node_, files_}};
-  KeyMode key_mode_{{d_.lifecycle, d_.cache, d_.runner, node_, files_, activity_, local_mode_}};
+  KeyMode key_mode_{{d_.lifecycle, d_.cache, d_.runner, node_, files_, d_.sharing, local_mode_}};
   MasterMode master_mode_{{d_.stream, d_.channel, d_.memory, d_.lifecycle, tenures_, node_, files_,
-                           activity_, key_mode_}};
-  ClientMode client_mode_{{d_.memory, d_.lifecycle, tenures_, node_, files_, local_, activity_,
+                           d_.sharing, key_mode_}};
+  ClientMode client_mode_{{d_.memory, d_.lifecycle, tenures_, node_, files_, local_, d_.sharing,
                            key_mode_, master_mode_}};
   ListRouter router_{
       {d_.open_refs, node_, files_, local_mode_, key_mode_, master_mode_, client_mode_}};

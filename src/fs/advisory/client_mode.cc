@@ -82,7 +82,7 @@ Result<LockOutcome> ClientMode::call_master(LockFile& file, const LockOp* op) {
   file.last_used = rt::now();
   if (reply.status == Status::kDone &&
       reply.result <= static_cast<std::uint32_t>(Locked::kNoRoom)) {
-    if (reply.locks != file.list) d_.activity.note_change(file.ino.family(), rt::now());
+    if (reply.locks != file.list) d_.sharing.note_lock_change(file.ino.family());
     file.custody.confirm_release();
     file.list = std::move(reply.locks);
     file.version = reply.version;

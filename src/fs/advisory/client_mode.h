@@ -18,7 +18,7 @@ class ClientMode final : public ListMode {
     const LockNode& node;
     LockFiles& files;
     LocalLocks& local;
-    LockActivity& activity;
+    cluster::Sharing& sharing;
     KeyMode& key_mode;
     MasterMode& master_mode;
   };

@@ -94,7 +94,7 @@ Result<LockOutcome> KeyMode::change_key(LockFile& file, const ListChange& change
     }
     switch (*sent) {
       case Sent::kDone:
-        d_.activity.note_change(file.ino.family(), rt::now());
+        d_.sharing.note_lock_change(file.ino.family());
         follow_in_background(file);
         return outcome;
       case Sent::kMoved:

@@ -7,8 +7,8 @@
 // a late transaction does no harm.
 #pragma once
 
+#include "cluster/sharing/sharing.h"
 #include "fs/advisory/local_mode.h"
-#include "fs/advisory/lock_activity.h"
 #include "fs/request/operation_runner.h"
 
 namespace etcfs::fs {
@@ -21,7 +21,7 @@ class KeyMode final : public ListMode {
     OperationRunner& runner;
     const LockNode& node;
     LockFiles& files;
-    LockActivity& activity;
+    cluster::Sharing& sharing;
     LocalMode& local_mode;
   };
   explicit KeyMode(const Deps& deps) : d_(deps) {}

@@ -34,8 +34,8 @@ std::optional<LockOp> op_of(const meta::LockCall& call, const peer::PeerId& send
 bool MasterMode::wants(const LockFile& file, const LockOp& op) const {
   const Family family = file.ino.family();
   if (!d_.channel.enabled() || meta::in_snapshots(file.ino) || !has_room(file.list)) return false;
-  if (d_.activity.paused(family, rt::now())) return false;
-  if (!d_.activity.busy(family, rt::now())) return false;
+  if (d_.sharing.avoids_master(family)) return false;
+  if (!d_.sharing.has_busy_locks(family)) return false;
   AdvisoryLocks after = file.list;
   fs::apply(after, op);
   return after.held != file.list.held;
@@ -45,7 +45,7 @@ bool MasterMode::may_delegate(const LockFile& file) {
   const AdvisoryLocks& list = file.list;
   if (!d_.channel.enabled() || d_.node.stopping() || served_.size() >= kMaxServedFiles)
     return false;
-  if (file.key.delegated() || d_.activity.paused(file.ino.family(), rt::now())) return false;
+  if (file.key.delegated() || d_.sharing.avoids_master(file.ino.family())) return false;
   if (!has_room(list) || has_mixed_waits(list) || d_.key_mode.awaits_fenced_holder(file))
     return false;
   if (d_.node.orphans_in(list)) return false;
@@ -96,7 +96,7 @@ Result<LockOutcome> MasterMode::apply(LockFile& file, const ListChange& change) 
   const LockOp* op = change.op;
   const bool servable = op && !mixes_modes(file.list, *op);
   if (servable && has_room(file.list) && d_.tenures.serving()) return serve(file, *op);
-  if (!servable) d_.activity.pause(file.ino.family(), rt::now());
+  if (!servable) d_.sharing.note_master_failed(file.ino.family());
   store(file);
   return Reason::kRetry;
 }
@@ -113,7 +113,7 @@ LockOutcome MasterMode::serve(LockFile& file, const LockOp& op) {
   const AdvisoryLocks before = file.list;
   LockOutcome outcome = fs::apply(file.list, op);
   if (file.list == before) return outcome;
-  if (d_.node.ours(op.lock)) d_.activity.note_change(file.ino.family(), rt::now());
+  if (d_.node.ours(op.lock)) d_.sharing.note_lock_change(file.ino.family());
   note_change(file, before, op.lock.node);
   return outcome;
 }

@@ -18,7 +18,7 @@ class MasterMode final : public ListMode {
     Tenures& tenures;
     LockNode& node;
     LockFiles& files;
-    LockActivity& activity;
+    cluster::Sharing& sharing;
     KeyMode& key_mode;
   };
   explicit MasterMode(const Deps& deps) : d_(deps) {}

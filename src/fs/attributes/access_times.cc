@@ -26,7 +26,7 @@ void AccessTimes::note(Ino ino, int open_flags, bool opens) {
     return;
   }
   const WallTime now = wall_now();
-  const InodeRef file = d_.cache.find_file(ino);  // null after a forwarded request
+  const InodeRef file = d_.cache.find_file(ino);  // null if another node has served the request
   if (file && !is_due(*file, now)) return;
   // Alternating writes and reads must not cost a step each.
   if (file && !opens && file->rec().atime.sec == now.sec) return;
@@ -55,8 +55,8 @@ bool AccessTimes::is_due(const InodeState& file, WallTime read_at) const {
 bool AccessTimes::would_disturb(Ino ino) const {
   const Family family = ino.family();
   return d_.cache.file_lock(ino) != LockMode::kExclusive &&
-         (d_.locks.contended(family) || d_.routes.find(family) ||
-          d_.cache.forwarding().is_served(family) || d_.membership.awaits_rejoin(kMaxAtimeDelay));
+         (d_.locks.contended(family) || d_.router.is_served(family) ||
+          d_.membership.awaits_rejoin(kMaxAtimeDelay));
 }
 
 void AccessTimes::store_noted() {

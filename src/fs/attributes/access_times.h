@@ -9,11 +9,11 @@
 #include <map>
 
 #include "block/space.h"
-#include "fs/forward/routes.h"
 #include "fs/kernel/coherence.h"
 #include "fs/options.h"
 #include "fs/request/inode_writer.h"
 #include "fs/request/operation_runner.h"
+#include "fs/routing/router.h"
 #include "fs/store/store_limits.h"
 
 namespace etcfs::fs {
@@ -31,7 +31,7 @@ class AccessTimes {
     const OpenFileTable& opens;
     OperationRunner& runner;
     InodeWriter& writer;
-    const forward::Routes& routes;
+    const Router& router;
     const FsOptions& options;
   };
   explicit AccessTimes(const Deps& deps) : d_(deps) {}

@@ -5,8 +5,9 @@
 namespace etcfs::fs {
 
 Result<AttrReply> AttributeOps::getattr(Ino ino) {
-  forward::ForwardedCall call(d_.forwarding, ino, forward::Use::kRead);
-  return call.run([&] { return call.getattr(); }, [&] { return getattr_here(ino); });
+  return d_.router.run(
+      {ino}, [](Router::Remote& remote) { return remote.getattr(); },
+      [&] { return getattr_here(ino); });
 }
 
 Result<AttrReply> AttributeOps::getattr_here(Ino ino) {
@@ -14,6 +15,7 @@ Result<AttrReply> AttributeOps::getattr_here(Ino ino) {
     if (!d_.kernel.wait_for_stale_names(ino)) return d_.kernel.reply_last_known(ino);
   for (KernelCoherence::Getattr request(d_.kernel, ino);; request.wait()) {
     auto reply = d_.runner.run(Access::kRead, [&](Attempt& a) -> Result<AttrReply> {
+      a.allow_rerouting();
       ETCFS_CHECK(request.admit());
       ETCFS_TRY(const InodeRef inode, AttributeBody::find(a, ino));
       return request.reply(inode);
@@ -23,6 +25,13 @@ Result<AttrReply> AttributeOps::getattr_here(Ino ino) {
 }
 
 Result<AttrReply> AttributeOps::setattr(const Caller& caller, Ino ino, const SetAttr& set) {
+  return d_.router.run(
+      {ino, ino.is_directory() ? Use::kChange : Use::kBorrow},
+      [&](Router::Remote& remote) { return remote.setattr(caller, set); },
+      [&] { return setattr_here(caller, ino, set); });
+}
+
+Result<AttrReply> AttributeOps::setattr_here(const Caller& caller, Ino ino, const SetAttr& set) {
   InodeRef resized;
   StepNo done;
   AttrReply reply;
@@ -43,6 +52,7 @@ Result<AttrReply> AttributeOps::setattr(const Caller& caller, Ino ino, const Set
   if (set.mtime && !set.mtime->now && !set.size) d_.kernel.write_back_mappings(ino);
   const Access access = set.size ? Access::kDelete : Access::kRewrite;
   ETCFS_CHECK(d_.runner.run(access, [&](Attempt& a) -> Result<void> {
+    a.allow_rerouting();
     if (set.size) a.note_truncate();
     ETCFS_TRY(InodeRef inode, AttributeBody::lock_to_set(a, caller, ino, set, open_for_writing));
     frees = quota.frees();

@@ -6,11 +6,11 @@
 
 #include "fs/bodies/attribute_body.h"
 #include "fs/bodies/data_body.h"
-#include "fs/forward/forwarded_call.h"
 #include "fs/kernel/coherence.h"
 #include "fs/lifetime/file_opener.h"
 #include "fs/request/mount_point.h"
 #include "fs/request/reply_cache.h"
+#include "fs/routing/router.h"
 
 namespace etcfs::fs {
 
@@ -26,7 +26,7 @@ class AttributeOps {
     OperationRunner& runner;
     MountPoint& mount_point;
     FileOpener& opener;
-    const forward::ForwardedCall::Deps& forwarding;
+    Router& router;
   };
   explicit AttributeOps(const Deps& deps) : d_(deps) {}
 
@@ -38,6 +38,7 @@ class AttributeOps {
 
  private:
   Result<AttrReply> getattr_here(Ino ino);
+  Result<AttrReply> setattr_here(const Caller& caller, Ino ino, const SetAttr& set);
   const Deps d_;
 };
 

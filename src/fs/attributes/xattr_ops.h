@@ -5,11 +5,11 @@
 #include <string_view>
 
 #include "fs/bodies/attribute_body.h"
-#include "fs/forward/forwarded_call.h"
 #include "fs/kernel/coherence.h"
 #include "fs/request/mount_point.h"
 #include "fs/request/operation_runner.h"
 #include "fs/request/reply_cache.h"
+#include "fs/routing/router.h"
 
 namespace etcfs::fs {
 
@@ -21,7 +21,7 @@ class XattrOps {
     ReplyCache& reply_cache;
     OperationRunner& runner;
     MountPoint& mount_point;
-    const forward::ForwardedCall::Deps& forwarding;
+    Router& router;
   };
   explicit XattrOps(const Deps& deps) : d_(deps) {}
 
@@ -30,6 +30,9 @@ class XattrOps {
   Result<void> change(const Caller& caller, Ino ino, const XattrChange& change);
 
  private:
+  Result<std::string> getxattr_here(Ino ino, std::string_view name);
+  Result<void> change_here(const Caller& caller, Ino ino, const XattrChange& change);
+
   const Deps d_;
 };
 

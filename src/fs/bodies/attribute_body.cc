@@ -48,13 +48,16 @@ Result<InodeRef> AttributeBody::lock_to_set(Attempt& a, const Identity& who, Ino
   return inode;
 }
 
-StepNo AttributeBody::set(const Identity& who, InodeState& inode, const SetAttr& set) {
-  return d_.writer.commit(inode, [&, now = wall_now()](meta::Inode& rec) {
+StepNo AttributeBody::set(const Identity& who, InodeState& inode, const SetAttr& set,
+                          const Attempt* attempt) {
+  const auto edit = [&, now = wall_now()](meta::Inode& rec) {
     permissions::set_mode_and_owner(who, rec, set);
     if (set.atime) rec.atime = set.atime->now ? now : set.atime->time;
     if (set.mtime) rec.mtime = set.mtime->now ? now : set.mtime->time;
     rec.ctime = set.ctime.value_or(now);
-  });
+  };
+  directory_changes_ += inode.is_dir();
+  return d_.writer.commit(inode, edit, attempt);
 }
 
 Result<void> AttributeBody::prepare_flags(std::uint32_t flags) {
@@ -100,6 +103,7 @@ Result<StepNo> AttributeBody::change_xattr(Attempt& a, const Identity& who, Ino 
   const Amount more = meta::inode_usage(edited) - meta::inode_usage(inode->rec());
   if (!inode->gone()) ETCFS_CHECK(a.require_quota(QuotaScope::of(edited), more, more.metadata));
   edited.ctime = wall_now();
+  directory_changes_ += inode->is_dir();
   return d_.writer.commit(*inode, [&](meta::Inode& rec) { rec = std::move(edited); });
 }
 

@@ -31,7 +31,8 @@ class AttributeBody {
     if ((set.uid || set.gid) && ledger.counts_owners(inode.rec().volume))
       this->set(who, inode, {.uid = set.uid, .gid = set.gid});
   }
-  StepNo set(const Identity& who, InodeState& inode, const SetAttr& set);
+  StepNo set(const Identity& who, InodeState& inode, const SetAttr& set,
+             const Attempt* attempt = nullptr);
 
   Result<void> prepare_flags(std::uint32_t flags);
   Result<StepNo> set_flags(Attempt& a, const Identity& who, Ino ino, std::uint32_t flags);
@@ -40,12 +41,16 @@ class AttributeBody {
   Result<void> prepare_xattr(const XattrChange& change);
   Result<StepNo> change_xattr(Attempt& a, const Identity& who, Ino ino, const XattrChange& change);
 
+  // Grows with each change that can affect the permissions of a directory.
+  std::uint64_t directory_changes() const { return directory_changes_; }
+
  private:
   Result<void> edit_xattr(const Identity& who, meta::Inode& rec, const XattrChange& change) const;
   Result<void> check_room(const meta::Inode& rec, std::string_view name,
                           std::string_view value) const;
 
   const Deps d_;
+  std::uint64_t directory_changes_ = 0;
 };
 
 }  // namespace etcfs::fs

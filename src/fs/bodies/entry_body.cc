@@ -62,7 +62,7 @@ Result<NamedInode> EntryBody::link(Attempt& a, Ino ino, Place place, NameBarrier
     rec.ctime = when;
   });
   d_.writer.add_name(txn, *dir, place.name, ino, file->rec().mode, when);
-  return NamedInode{dir, dir->names.find(place.name), file, txn.commit()};
+  return NamedInode{dir, dir->names.find(place.name), file, a.commit(txn, ino)};
 }
 
 Result<StepNo> EntryBody::unlink(Attempt& a, const Identity& who, Place place) {
@@ -106,7 +106,7 @@ Result<StepNo> EntryBody::rmdir(Attempt& a, const Identity& who, Place place) {
   Transaction txn = d_.writer.begin();
   if (victim->dir()) d_.deleter.delete_directory(*victim, txn);
   d_.writer.remove_name(txn, *dir, place.name, when);
-  return txn.commit();
+  return a.commit(txn);
 }
 
 Result<NamedInode> EntryBody::find_regular(Attempt& a, Place place) {

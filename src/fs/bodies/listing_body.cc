@@ -51,6 +51,30 @@ Result<FamilyState*> ListingBody::load(Attempt& a, Listing& listing) {
   return dir;
 }
 
+bool ListingBody::visit_dots(const InodeState& dir, ListingPosition at, const Visitor& take) {
+  while (at.cookie < ListingPosition::kAfterDots) {
+    const bool self = at.cookie++ == 0;
+    const DirItem item{self ? "." : "..", self ? dir.ino : dir.rec().parent, FileType::kDirectory,
+                       at.encode()};
+    if (!take(item, nullptr)) return false;
+  }
+  return true;
+}
+
+bool ListingBody::visit(FamilyState& dir, std::uint64_t offset, const Visitor& take) {
+  const Directory::Order& order = dir.names.in_order();
+  const ListingPosition from = offset == 0 ? ListingPosition{0, dir.dir()->rec().next_cookie}
+                                           : ListingPosition::decode(offset);
+  if (!visit_dots(*dir.dir(), from, take)) return false;
+  for (auto it = order.upper_bound(from.cookie); it != order.end() && it->first < from.end; ++it) {
+    auto& [name, entry] = *it->second;
+    const DirItem item{name, entry.ino, static_cast<FileType>(entry.type),
+                       ListingPosition{it->first, from.end}.encode()};
+    if (!take(item, &entry)) return false;
+  }
+  return true;
+}
+
 Result<void> ListingBody::fetch(Listing& listing) {
   if (listing.wants_files) {
     listing.tried_files = true;

@@ -37,6 +37,13 @@ class ListingBody {
   Result<void> fetch(Listing& listing);
   void note_all_names_listed(FamilyState& dir) { d_.prefetcher.prefetch_children(dir); }
 
+  // `take` returns false if it has no room. Its entry is null for "." and "..".
+  using Visitor = std::function<bool(const DirItem&, const DirEntry*)>;
+  // Both return true if they have reached their end. The directory of the second is completely
+  // cached.
+  static bool visit_dots(const InodeState& dir, ListingPosition at, const Visitor& take);
+  static bool visit(FamilyState& dir, std::uint64_t offset, const Visitor& take);
+
  private:
   const Deps d_;
 };

@@ -29,6 +29,12 @@ struct ListingPosition {
     return by_name || cookie < (end == UINT64_MAX ? next_cookie : end);
   }
 
+  // No entry can follow, and the position of a listing that has found none to follow.
+  bool is_last() const { return !by_name && end != UINT64_MAX && cookie + 1 >= end; }
+  ListingPosition skip_rest() const {
+    return end == UINT64_MAX ? *this : ListingPosition{end - 1, end};
+  }
+
   friend bool operator==(const ListingPosition&, const ListingPosition&) = default;
 };
 

@@ -42,7 +42,7 @@ Result<InodeRef> LookupBody::inode_of(Attempt& a, const Found& found, Unlocked& 
   }
   if (InodeRef answer = a.reported(ino)) return answer;
   ETCFS_TRY(InodeRef inode, a.named_or_substitute(*found.entry, parent.ino, LockMode::kShared));
-  if (!inode->is_dir() && inode->loaded()) d_.hints.note_lookup(ino);
+  if (!inode->is_dir() && inode->loaded()) d_.sharing.note_foreign_lookup(ino);
   return inode;
 }
 

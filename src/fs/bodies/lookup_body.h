@@ -19,7 +19,7 @@ class LookupBody {
     const cluster::Membership& membership;
     const RecordReader& reader;
     RemovedInodes& removed;
-    ContentionHints& hints;
+    cluster::Sharing& sharing;
     const MetadataCache& cache;
     Damage& damage;
     DirectoryPrefetcher& prefetcher;

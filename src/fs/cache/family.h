@@ -6,12 +6,14 @@
 #include <algorithm>
 #include <cstdint>
 #include <map>
+#include <memory>
 #include <set>
 #include <string>
 #include <utility>
 #include <vector>
 
 #include "cluster/lock_client.h"
+#include "fs/cache/committed_view.h"
 #include "fs/cache/directory.h"
 #include "fs/cache/file_table.h"
 #include "fs/cache/kernel_marks.h"
@@ -176,6 +178,7 @@ struct FamilyState {
   FamilyPins pins;
   AccessHistory history;
   FamilyMarks kernel;
+  std::unique_ptr<CommittedView> committed;  // only while other nodes read through this one
 };
 
 }  // namespace etcfs::fs

@@ -21,14 +21,15 @@ class ForwardedChanges {
   // What a change of names alters in the directory's attributes, and the step that has stored it.
   struct Times {
     static Times of(const InodeState& dir) {
-      return {dir.rec().mtime, dir.rec().ctime, dir.stored_by()};
+      return {dir.rec().mtime, dir.rec().ctime, dir.rec().nlink, dir.stored_by()};
     }
     WallTime mtime, ctime;
+    std::uint32_t nlink = 0;
     StepNo step;
   };
   struct Change {
     Family family;
-    std::vector<Ino> files;
+    std::vector<Ino> files;  // with the directory if it is made or removed, or gets attributes
     std::vector<std::string> names;
     Times before{};  // of the directory, if there are names
     StepNo step{};   // the same

@@ -18,7 +18,20 @@ class ForwardingMarks {
   // or listings.
   bool is_served(Family f) const { return !served_.empty() && served_.contains(f); }
   void begin_service(Family f) { served_.insert(f); }
-  void end_service(Family f) { served_.erase(f); }
+  void end_service(Family f) { served_.erase(served_.find(f)); }
+
+  // A request that holds the kernel's lock on the directory waits for another node.
+  class Change {
+   public:
+    Change(ForwardingMarks& marks, Family f) : marks_(marks), entry_(marks.changing_.insert(f)) {}
+    ~Change() { marks_.changing_.erase(entry_); }
+    Change(const Change&) = delete;
+
+   private:
+    ForwardingMarks& marks_;
+    const std::multiset<Family>::iterator entry_;
+  };
+  bool is_changing(Family f) const { return changing_.contains(f); }
 
   // A reply that is on its way to this node may name any file of the family.
   bool expects_entry(Family f) const {
@@ -33,7 +46,7 @@ class ForwardingMarks {
   void forget_registered(Ino file) { registered_.erase(file); }
 
  private:
-  std::set<Family> served_;
+  std::multiset<Family> served_, changing_;
   std::multiset<Family> expected_;
   std::set<Ino> registered_;
 };

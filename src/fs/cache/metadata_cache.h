@@ -10,9 +10,11 @@
 #include <utility>
 
 #include "cluster/lock_service.h"
+#include "fs/cache/attribute_leases.h"
 #include "fs/cache/family.h"
 #include "fs/cache/forwarded_changes.h"
 #include "fs/cache/forwarding_marks.h"
+#include "fs/types.h"
 #include "meta/commit_stream.h"
 
 namespace etcfs::fs {
@@ -56,6 +58,15 @@ class MetadataCache {
   ForwardedChanges::Times visible_times(const InodeState& dir) const {
     return uncommitted_.visible_times(dir, d_.stream.last_committed());
   }
+  // Returns the step that has stored what the attributes then show.
+  StepNo hide_uncommitted(const InodeState& dir, Attr& attributes) const {
+    const ForwardedChanges::Times times = visible_times(dir);
+    attributes.mtime = times.mtime;
+    attributes.ctime = times.ctime;
+    attributes.nlink = times.nlink;
+    return times.step;
+  }
+  AttributeLeases& leases() { return leases_; }
   bool borrows(Family f) const { return d_.locks.borrows(f); }
   // A forwarded request may have given some kernel a file of the family, without an open reference.
   // A borrower does not know the senders.
@@ -112,6 +123,7 @@ class MetadataCache {
   InodeRef root_;
   ForwardingMarks forwarding_;
   ForwardedChanges uncommitted_;
+  AttributeLeases leases_;
 };
 
 // Delays the release of an inode's lock while an operation uses it across blocking calls.

@@ -18,10 +18,11 @@ constexpr Nanos kLockerPatience = 100ms;
 Result<OpenReply> HandleOps::open(const Caller& caller, Ino ino, int open_flags) {
   std::optional<std::uint64_t> size_at_arrival = d_.kernel.cached_size(ino);
   d_.kernel.wait_for_refused_pages(ino);
-  forward::ForwardedCall call(d_.forwarding, ino, forward::ForwardedCall::use_of_open(open_flags));
-  if (!size_at_arrival) size_at_arrival = call.told_size();
-  return call.run([&] { return call.open(caller, open_flags); },
-                  [&] { return open_here(caller, ino, open_flags, size_at_arrival); });
+  if (!size_at_arrival) size_at_arrival = d_.router.told_size(ino);
+  return d_.router.run(
+      Router::of_open(ino, open_flags),
+      [&](Router::Remote& remote) { return remote.open(caller, open_flags); },
+      [&] { return open_here(caller, ino, open_flags, size_at_arrival); });
 }
 
 Result<OpenReply> HandleOps::open_here(const Caller& caller, Ino ino, int open_flags,
@@ -34,6 +35,7 @@ Result<OpenReply> HandleOps::open_here(const Caller& caller, Ino ino, int open_f
     const int remaining = truncate ? open_flags : open_flags & ~O_TRUNC;
     ETCFS_TRY(const InodeRef target,
               d_.runner.run(truncate ? Access::kDelete : Access::kRead, [&](Attempt& a) {
+                if (remaining == open_flags) a.allow_rerouting();  // not after the truncation
                 return a.inode(ino, d_.kernel.lock_to_open(ino, remaining));
               }));
     if (target->is_dir()) return Reason::kIsDirectory;
@@ -57,7 +59,7 @@ Result<OpenReply> HandleOps::open_here(const Caller& caller, Ino ino, int open_f
 
 Result<void> HandleOps::flush(Ino ino, Handle handle, std::uint64_t lock_owner) {
   d_.kernel.note_handle_used(ino, handle);
-  ETCFS_CHECK(d_.forwarding.forwarder.await_abandoned());
+  ETCFS_CHECK(d_.router.await_abandoned());
   const OpenFile* file = d_.opens.file(handle);
   const bool writer = file && writes(file->flags);
   d_.opens.remove_lock_owner(handle, lock_owner);
@@ -69,7 +71,7 @@ Result<void> HandleOps::flush(Ino ino, Handle handle, std::uint64_t lock_owner) 
 }
 
 Result<void> HandleOps::release(Ino ino, Handle handle, std::uint64_t flock_owner) {
-  while (!d_.forwarding.forwarder.await_abandoned()) continue;  // RELEASE cannot time out
+  while (!d_.router.await_abandoned()) continue;  // RELEASE cannot time out
   // A replayed RELEASE may carry a number that now belongs to another file.
   if (const OpenFile* file = d_.opens.file(handle); file && file->ino != ino)
     return Reason::kInvalid;
@@ -83,7 +85,8 @@ Result<void> HandleOps::release(Ino ino, Handle handle, std::uint64_t flock_owne
     for (const auto kind : {LockRequest::Kind::kPosix, LockRequest::Kind::kFlock})
       d_.advisory.drop_owner(ino, kind, owner);
   const OpenFile* file = d_.opens.file(handle);
-  if (file && writes(file->flags) && d_.opens.info(ino)->writers == 1) d_.closed_files.add(ino);
+  if (file && writes(file->flags) && d_.opens.info(ino)->writers == 1)
+    d_.router.note_last_writer_closed(ino);
   return d_.opener.close(handle);
 }
 
@@ -95,7 +98,7 @@ Result<LockRequest> HandleOps::getlk(Ino ino, const LockRequest& request) {
 
 Result<void> HandleOps::setlk(const Caller& caller, Ino ino, Handle handle,
                               const LockRequest& request, bool wait) {
-  ETCFS_CHECK(d_.forwarding.forwarder.await_abandoned());
+  ETCFS_CHECK(d_.router.await_abandoned());
   ETCFS_CHECK(d_.opens.take_lock_loss(handle));
   ETCFS_CHECK(d_.shared_memory.before_lock_change(ino, request));
   if (request.type == LockRequest::Type::kUnlock) return d_.advisory.unlock(ino, request);
@@ -144,12 +147,11 @@ void HandleOps::await_size(Ino ino, Handle handle) {
   refresh.wait_for(kSizeWaitOfGrant);
 }
 
-// Taking the lock would interrupt a node that executes forwarded writes.
+// Taking the lock would interrupt a node that serves the family.
 void HandleOps::refresh_size(Ino ino) {
   const GatePass pass = d_.lifecycle.enter();
   if (!pass) return;
-  forward::ForwardedCall call(d_.forwarding, ino, forward::Use::kBackground);
-  if (call.getattr()) return;
+  if (d_.router.remote(ino).getattr()) return;
   const Result<InodeRef> file = d_.runner.lock_inode(Access::kRead, ino, LockMode::kShared);
   if (file && !(*file)->gone()) d_.kernel.refresh_size(*file);
 }

@@ -6,11 +6,10 @@
 #include "fs/advisory/advisory.h"
 #include "fs/bodies/data_body.h"
 #include "fs/data/shared_memory.h"
-#include "fs/forward/closed_files.h"
-#include "fs/forward/forwarded_call.h"
 #include "fs/kernel/coherence.h"
 #include "fs/lifetime/file_opener.h"
 #include "fs/request/reply_cache.h"
+#include "fs/routing/router.h"
 
 namespace etcfs::fs {
 
@@ -26,8 +25,7 @@ class HandleOps {
     OperationRunner& runner;
     Advisory& advisory;
     FileOpener& opener;
-    const forward::ForwardedCall::Deps& forwarding;
-    forward::ClosedFiles& closed_files;
+    Router& router;
     SharedMemory& shared_memory;
     Processes* processes;  // may be null
   };

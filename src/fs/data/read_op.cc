@@ -6,13 +6,20 @@ namespace etcfs::fs {
 
 Result<ReadReply> ReadOp::read(Ino ino, Handle handle, std::uint64_t offset, std::size_t size,
                                bool direct) {
-  forward::ForwardedCall call(d_.forwarding, ino,
-                              forward::ForwardedCall::use_of_read(offset, size, direct));
-  if (auto reply = call.read(offset, size)) return std::move(*reply);
+  // Pages need the lock.
+  return d_.router.run(
+      {ino, direct ? Use::kRead : Use::kCached},
+      [&](Router::Remote& remote) { return remote.read(offset, size); },
+      [&] { return read_here(ino, handle, offset, size, direct); });
+}
+
+Result<ReadReply> ReadOp::read_here(Ino ino, Handle handle, std::uint64_t offset, std::size_t size,
+                                    bool direct) {
   KernelCoherence::Read request(d_.kernel, ino, handle, offset, size, direct);
   for (bool may_read_ahead = offset == 0 && !direct;;) {
     request.wait_for_turn();
     ETCFS_TRY(const InodeRef file, d_.runner.run(Access::kRead, [&](Attempt& a) {
+      a.allow_rerouting();
       return a.regular_file(ino, request.choose_lock());
     }));
     if (std::exchange(may_read_ahead, false) && d_.body.read_ahead(file)) continue;

@@ -4,9 +4,9 @@
 #include <cstdint>
 
 #include "fs/bodies/data_body.h"
-#include "fs/forward/forwarded_call.h"
 #include "fs/kernel/coherence.h"
 #include "fs/request/operation_runner.h"
+#include "fs/routing/router.h"
 
 namespace etcfs::fs {
 
@@ -16,7 +16,7 @@ class ReadOp {
     KernelCoherence& kernel;
     DataBody& body;
     OperationRunner& runner;
-    const forward::ForwardedCall::Deps& forwarding;
+    Router& router;
   };
   explicit ReadOp(const Deps& deps) : d_(deps) {}
 
@@ -24,6 +24,9 @@ class ReadOp {
                          bool direct);
 
  private:
+  Result<ReadReply> read_here(Ino ino, Handle handle, std::uint64_t offset, std::size_t size,
+                              bool direct);
+
   const Deps d_;
 };
 

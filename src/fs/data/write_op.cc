@@ -13,10 +13,10 @@ Result<std::size_t> WriteOp::write(const Caller& caller, Ino ino, Handle handle,
   KernelCoherence::Write request(d_.kernel, ino, handle, w);
   w.sync_follows = (flags.sync || flags.dsync) && !request.direct();
   ETCFS_CHECK(request.begin());
-  forward::ForwardedCall call(d_.forwarding, ino,
-                              forward::ForwardedCall::use_of_write(w, request.direct()));
-  return call.run([&] { return call.write(caller, handle, request, w); },
-                  [&] { return write_here(caller, ino, handle, request, w, buffer); });
+  return d_.router.run(
+      Router::of_write(ino, w, request.direct()),
+      [&](Router::Remote& remote) { return remote.write(caller, handle, request, w); },
+      [&] { return write_here(caller, ino, handle, request, w, buffer); });
 }
 
 Result<std::size_t> WriteOp::write_here(const Caller& caller, Ino ino, Handle handle,
@@ -45,17 +45,16 @@ Result<std::size_t> WriteOp::write_here(const Caller& caller, Ino ino, Handle ha
 
 Result<InodeRef> WriteOp::lock(KernelCoherence::Write& request, Ino ino, bool mapped) {
   const auto try_lock = [&](Attempt& a) -> Result<InodeRef> {
+    a.allow_rerouting();
     if (InodeRef pinned = request.pinned_file()) return pinned;
     auto file = a.regular_file(ino, LockMode::kExclusive);
     if (!file && file.error() == Reason::kRetry && !request.may_wait_for_lock()) return InodeRef{};
     return file;
   };
-  RequestContext* const context = RequestContext::current();
-  for (bool* const dismissed = context ? context->dismissed() : nullptr;;) {
+  for (;;) {
     ETCFS_TRY(InodeRef file,
               d_.runner.run(mapped ? Access::kWriteback : Access::kChange, try_lock));
     if (request.is_ready(file)) return file;
-    if (!file && context) context->set_dismissed(dismissed);  // the wait is still to come
   }
 }
 

@@ -5,10 +5,10 @@
 #include <span>
 
 #include "fs/bodies/data_body.h"
-#include "fs/forward/forwarded_call.h"
 #include "fs/kernel/coherence.h"
 #include "fs/request/operation_runner.h"
 #include "fs/request/reply_cache.h"
+#include "fs/routing/router.h"
 
 namespace etcfs::fs {
 
@@ -20,7 +20,7 @@ class WriteOp {
     const LeaseMonitor& lease;
     ReplyCache& reply_cache;
     OperationRunner& runner;
-    const forward::ForwardedCall::Deps& forwarding;
+    Router& router;
   };
   explicit WriteOp(const Deps& deps) : d_(deps) {}
 

@@ -4,11 +4,6 @@
 #include <vector>
 
 namespace etcfs::fs::forward {
-namespace {
-
-constexpr Nanos kStoreClosedAfter = 20ms;  // several files then share a commit
-
-}  // namespace
 
 InodeRef ClosedFiles::find_dirty(Ino file) const {
   if (!d_.cache.forwarding().is_served(file.family()) ||
@@ -22,7 +17,7 @@ void ClosedFiles::add(Ino file) {
   if (!find_dirty(file) || d_.lifecycle.closed()) return;
   if (files_.empty())
     d_.lifecycle.spawn([this] {
-      if (d_.lifecycle.sleep_for(kStoreClosedAfter)) store();
+      if (d_.lifecycle.sleep_for(d_.delay)) store();
     });
   files_.insert(file);
 }

@@ -18,6 +18,7 @@ class ClosedFiles {
     FileIo& io;
     Lifecycle& lifecycle;
     MetadataCache& cache;
+    Nanos delay;  // so that several files share a commit
   };
   explicit ClosedFiles(const Deps& deps) : d_(deps) {}
 

@@ -8,6 +8,7 @@
 
 #include "fs/forward/executor.h"
 #include "fs/forward/forwarder.h"
+#include "fs/forward/negotiator.h"
 #include "fs/handoff/family_lock_client.h"
 
 namespace etcfs::fs::forward {
@@ -17,13 +18,14 @@ class Endpoint final : public FamilyLockClient {
   struct Deps {
     peer::Channel& channel;
     cluster::LockService& locks;
-    const MetadataCache& cache;
-    Activity& activity;
+    MetadataCache& cache;
     Routes& routes;
+    LeasedAnswers& leased;
     Registrations& registrations;
     Forwarder& forwarder;
     OrphanPoll& orphans;
     Services& services;
+    Negotiator& negotiator;
     const Executor::Deps& executors;
   };
   Endpoint(const FamilyLockClient::Deps& locks, const Deps& deps)
@@ -36,6 +38,9 @@ class Endpoint final : public FamilyLockClient {
 
   void on_granted(Family f, const LockModes& before, const LockModes& now,
                   cluster::GrantData data) override;
+  void on_handoff(Family f, std::size_t waiters) override { d_.negotiator.on_handoff(f, waiters); }
+  bool is_served_elsewhere(Family f) const override { return d_.routes.find(f) != nullptr; }
+  std::string answer_query(Family f, const FileModes& files) override;
   LockModes choose_keep(Family f, const LockModes& held, const LockModes& most,
                         const LockModes& asked, bool spread) override;
   std::vector<meta::Mutation> prepare_release(Family f, const LockRelease& release) override;
@@ -43,6 +48,7 @@ class Endpoint final : public FamilyLockClient {
 
  private:
   Reply handle(const peer::Request& from, const Request& request);
+  meta::LoanReply handle(const peer::PeerId& from, const meta::LoanRequest& request);
 
   const Deps d_;
 };

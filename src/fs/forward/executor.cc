@@ -5,6 +5,7 @@
 #include <algorithm>
 
 #include "base/metrics.h"
+#include "fs/bodies/listing_body.h"
 #include "fs/damage/damage.h"
 #include "fs/file/attributes.h"
 #include "fs/file/buffer/write_receipts.h"
@@ -15,11 +16,11 @@
 namespace etcfs::fs::forward {
 namespace {
 
-constexpr Reason kNeedsLock = Reason::kNotSupported;  // the sender must execute the operation
+constexpr std::size_t kMaxListedEntries = 200;
 
 bool is_change(Kind kind) {
-  return kind == Kind::kWrite || kind == Kind::kCreate || kind == Kind::kUnlink ||
-         kind == Kind::kRename;
+  return (kind >= Kind::kWrite && kind <= Kind::kRename) ||
+         (kind >= Kind::kMake && kind <= Kind::kSetattr);
 }
 
 }  // namespace
@@ -33,24 +34,35 @@ Executor::Executor(const Deps& deps, const peer::Request& from, const Request& r
       tenure_(tenure),
       credentials_(credentials_of(request.caller)),
       who_(request.caller.uid, request.caller.gid, request.caller.umask,
-           credentials_ ? &*credentials_ : nullptr),
-      change_{.family = family_} {}
+           credentials_ ? &*credentials_ : nullptr) {}
 
 Reply Executor::execute(const Deps& deps, const peer::Request& from, const Request& request) {
   const bool change = is_change(request.kind);
   if (change && request.id == 0) return {.verdict = Verdict::kRefused};
-  const std::uint64_t tenure = deps.services.await_tenure(request.ino.family(), change);
+  const Time arrival = rt::now();
+  const Family family = request.ino.family();
+  deps.services.note_usage(family, from.sender.node, request.usage);
+  const std::uint64_t tenure = deps.services.await_tenure(family);
   if (tenure == 0) return {.verdict = Verdict::kNotServed};
   if (change && request.tenure != tenure)
     return {.verdict = Verdict::kOtherTenure, .tenure = tenure};
-  if (change) deps.cache.uncommitted().yield_to_local(request.ino.family());
+  if (change) {
+    deps.cache.uncommitted().yield_to_local(family);
+    for (const Family other : request.families) deps.cache.uncommitted().yield_to_local(other);
+  } else {
+    deps.services.note_access(from.sender.node, request.ino, /*exclusive=*/false);
+  }
   Executor executor(deps, from, request, tenure);
   const std::uint64_t withdrawals = deps.io.withdrawals();
   Result<Reply> reply = executor.dispatch();
   // The reply may show a write that has been withdrawn since.
   if (!change && deps.io.withdrawals() != withdrawals) reply = Reason::kTooLate;
-  if (!reply) return {.verdict = executor.admit() ? Verdict::kRefused : Verdict::kOtherTenure};
+  if (!reply)
+    return {.verdict = executor.admit() ? Verdict::kRefused : Verdict::kOtherTenure,
+            .wanted = executor.wanted_};
   if (reply->verdict != Verdict::kRefused) metrics::add(metrics::Counter::kServedOperations);
+  executor.uncommitted_.clear();
+  if (reply->verdict == Verdict::kDone) deps.leases.add(from.sender.node, request, arrival, *reply);
   reply->tenure = tenure;
   return std::move(*reply);
 }
@@ -69,16 +81,14 @@ Result<Reply> Executor::dispatch() {
       return read();
     case Kind::kWrite:
       return write();
-    case Kind::kCreate:
-      return create();
-    case Kind::kUnlink:
-      return unlink();
-    case Kind::kRename:
-      return rename();
+    case Kind::kList:
+      return list();
+    case Kind::kSetattr:
+      return setattr();
     case Kind::kReap:
       return reap();
     default:
-      return Reason::kInvalid;
+      return is_change(request_.kind) ? change_names() : Reason::kInvalid;
   }
 }
 
@@ -94,6 +104,15 @@ Result<void> Executor::admit(Attempt& a) const {
   return admit();
 }
 
+bool Executor::may_use(Family family) const {
+  return std::ranges::count(request_.families, family) > 0;
+}
+
+Reason Executor::want(Ino ino) {
+  wanted_ = ino;
+  return kNeedsLock;
+}
+
 // --- Reading
 
 Result<InodeRef> Executor::lock_inode() {
@@ -103,9 +122,17 @@ Result<InodeRef> Executor::lock_inode() {
   });
 }
 
+CommittedView::Permissions Executor::permissions_of(const InodeState& dir) const {
+  const Attr present = attributes_of(dir, d_.io);
+  const std::unique_ptr<CommittedView>& view = d_.cache.family(dir.ino.family()).committed;
+  if (!view) return {present, dir.stored_by()};
+  return view->permissions(dir, present, d_.attributes.directory_changes(),
+                           d_.stream.last_committed());
+}
+
 Result<void> Executor::flush(const InodeRef& pinned) {
   const auto withdraw = [&d = d_, pinned, before = d_.io.withdrawals()] {
-    if (d.io.withdraw_forwarded(pinned)) d.services.fail(pinned->ino.family());
+    if (d.io.withdraw_forwarded(pinned)) d.services.end(pinned->ino.family(), Cause::kSlow);
     return d.io.withdrawals() != before && !d.io.is_dirty(*pinned);  // also by another request
   };
   const auto flushed = std::make_shared<Result<void>>();
@@ -121,7 +148,7 @@ template <class Body>
 auto Executor::limit_reads(Body body) -> decltype(body()) {
   decltype(body()) result = Reason::kTimeout;
   d_.io.limit_reads(kDevicePatience, [&] { result = body(); });
-  if (!result && result.error() == Reason::kTimeout) d_.services.fail(family_);
+  if (!result && result.error() == Reason::kTimeout) d_.services.end(family_, Cause::kSlow);
   return result;
 }
 
@@ -134,6 +161,33 @@ Result<Reply> Executor::show(const InodeRef& inode, Reply reply, StepNo step) {
   return reply;
 }
 
+// Returns the inode if the reply shows its attributes. Otherwise the sender finds them itself.
+Result<InodeRef> Executor::describe_entry(Attempt& a, const LookupBody::Found& found,
+                                          Reply& reply) {
+  const Ino ino = found.entry->ino;
+  const Family family = ino.family();
+  if (Damage::is_placeholder(ino)) return kNeedsLock;
+  reply.attributes = {.ino = ino};
+  if (ino.is_directory()) {
+    const InodeRef locked = d_.cache.find_locked(ino);
+    const bool sticky =
+        (found.dir->dir()->rec().mode & S_ISVTX) != 0;  // see LookupBody::inode_of()
+    if (request_.version == 0) return sticky ? Result<InodeRef>(kNeedsLock) : InodeRef{};
+    if (locked) reply.attributes = to_message(attributes_of(*locked, d_.io));
+    reply.wanted = sticky && !locked ? ino : Ino{};
+    return locked;
+  }
+  if (family != family_ && request_.version == 0) return kNeedsLock;
+  if (family != family_ && !(may_use(family) && d_.services.has_tenure(family))) return InodeRef{};
+  d_.open_refs.note_sender(d_.cache.family(family), from_.sender.node, from_.sender.epoch);
+  if ((request_.borrows || family != family_) && d_.locks.is_lent_exclusively(ino, from_.sender))
+    return InodeRef{};
+  ETCFS_TRY(const InodeRef file, a.named_inode(*found.entry, LockMode::kShared));
+  d_.services.note_access(from_.sender.node, ino, /*exclusive=*/false);
+  reply.attributes = to_message(attributes_of(*file, d_.io));
+  return file;
+}
+
 Result<Reply> Executor::lookup() {
   ETCFS_CHECK(check_name(request_.name));
   if (!request_.ino.is_directory()) return Reason::kNotDirectory;
@@ -142,30 +196,15 @@ Result<Reply> Executor::lookup() {
   const auto find = [&](Attempt& a) -> Result<InodeRef> {
     ETCFS_CHECK(admit(a));
     ETCFS_TRY(const auto found, d_.lookups.find(a, {request_.ino, request_.name}));
-    const InodeRef& dir = found.dir->dir();
-    named_by = d_.cache.uncommitted().affect(family_, request_.name)
-                   ? dir->stored_by()
-                   : d_.cache.visible_times(*dir).step;
-    if (!found.entry) return InodeRef{};
-    const Ino ino = found.entry->ino;
-    if (Damage::is_placeholder(ino)) return kNeedsLock;
-    if (ino.is_directory()) {
-      if (dir->rec().mode & S_ISVTX) return kNeedsLock;  // see LookupBody::inode_of()
-      reply.attributes.ino = ino;
-      return InodeRef{};
-    }
-    if (ino.family() != family_) return kNeedsLock;
-    d_.open_refs.note_sender(*found.dir, from_.sender.node, from_.sender.epoch);
-    if (request_.borrows && d_.locks.is_lent_exclusively(ino, from_.sender)) {
-      reply.attributes.ino = ino;
-      return InodeRef{};
-    }
-    ETCFS_TRY(const InodeRef file, a.named_inode(*found.entry, LockMode::kShared));
-    reply.attributes = to_message(attributes_of(*file, d_.io));
-    return file;
+    const std::unique_ptr<CommittedView>& view = found.dir->committed;
+    named_by = view ? view->step_of(request_.name) : found.dir->dir()->stored_by();
+    reply = {};
+    return found.entry ? describe_entry(a, found, reply) : InodeRef{};
   };
   ETCFS_TRY(const InodeRef shown, d_.runner.run(Access::kRead, find));
-  if (shown) return show(shown, std::move(reply), named_by);
+  if (shown && !shown->is_dir()) return show(shown, std::move(reply), named_by);
+  // The sender uses only the mode and owner of a subdirectory.
+  if (shown) named_by = std::max(named_by, permissions_of(*shown).step);
   ETCFS_CHECK(d_.stream.wait_committed(named_by));
   return reply;
 }
@@ -174,19 +213,53 @@ Result<Reply> Executor::getattr() {
   ETCFS_TRY(const InodeRef inode, lock_inode());
   Attr attributes = attributes_of(*inode, d_.io);
   if (!inode->is_dir()) return show(inode, {.attributes = to_message(attributes)});
-  const ForwardedChanges::Times times = d_.cache.visible_times(*inode);
-  attributes.mtime = times.mtime;
-  attributes.ctime = times.ctime;
-  ETCFS_CHECK(d_.stream.wait_committed(times.step));
-  return Reply{.attributes = to_message(attributes)};
+  StepNo step = d_.cache.hide_uncommitted(*inode, attributes);
+  const CommittedView::Permissions permissions = permissions_of(*inode);
+  const bool old_times =
+      request_.accepts_old_times && step > std::max(permissions.step, d_.stream.last_committed());
+  if (old_times) {
+    attributes = permissions.attributes;
+    step = permissions.step;
+  }
+  ETCFS_CHECK(d_.stream.wait_committed(step));
+  return Reply{.attributes = to_message(attributes), .old_times = old_times};
 }
 
 Result<Reply> Executor::getxattr() {
   ETCFS_TRY(const InodeRef inode, lock_inode());
   Reply reply;
   if (const std::string* value = meta::find_xattr(inode->rec(), request_.name)) reply.data = *value;
-  ETCFS_CHECK(d_.stream.wait_committed(inode->is_dir() ? d_.cache.visible_times(*inode).step
-                                                       : inode->stored_by()));
+  ETCFS_CHECK(
+      d_.stream.wait_committed(inode->is_dir() ? permissions_of(*inode).step : inode->stored_by()));
+  return reply;
+}
+
+// A paged directory needs its lock. The entries have no attributes, which nobody could cache.
+Result<Reply> Executor::list() {
+  Reply reply;
+  ETCFS_TRY(const StepNo shown, d_.runner.run(Access::kRead, [&](Attempt& a) -> Result<StepNo> {
+    ETCFS_CHECK(admit(a));
+    ETCFS_TRY(FamilyState* const dir, a.directory(request_.ino, LockMode::kShared));
+    const ListingPosition from = ListingPosition::decode(request_.offset);
+    if (!request_.ino.is_directory() || from.by_name ||
+        !from.plausible(dir->dir()->rec().next_cookie))
+      return kNeedsLock;
+    if (!a.complete(*dir, /*small_only=*/true)) return Reason::kRetry;
+    if (d_.cache.is_paged(*dir)) return kNeedsLock;
+    const bool ended =
+        ListingBody::visit(*dir, request_.offset, [&](const DirItem& item, const DirEntry*) {
+          if (reply.entries.size() == kMaxListedEntries) return false;
+          reply.entries.push_back({std::string(item.name), item.ino,
+                                   static_cast<std::uint32_t>(item.type), item.next_offset});
+          return true;
+        });
+    if (ended && !reply.entries.empty()) {
+      std::uint64_t& last = reply.entries.back().next_offset;
+      last = ListingPosition::decode(last).skip_rest().encode();
+    }
+    return dir->dir()->stored_by();
+  }));
+  ETCFS_CHECK(d_.stream.wait_committed(shown));
   return reply;
 }
 
@@ -295,6 +368,10 @@ Result<Reply> Executor::write() {
   if (FileIo::pending_receipts(*file) >= WriteReceipts::limit(d_.stream.limits().txn_ops))
     ETCFS_CHECK(flush(file));
   request->prepare(*file);
+  // Local readers do not wait for the commit. The pin keeps new attribute leases back.
+  if (const Time leased = d_.cache.leases().close(file->ino);
+      rt::now() < leased && d_.opens.open_by_user(file->ino))
+    rt::sleep_until(leased);
   bool resized = false;
   w.admit = [&](std::uint64_t offset) {
     resized = offset + w.data.size() > file->size();
@@ -303,14 +380,14 @@ Result<Reply> Executor::write() {
   ETCFS_TRY(const DataBody::Changed written,
             limit_reads([&] { return d_.data.write(who_, file, w, nullptr); }));
   const std::shared_ptr<WriteReceipt> receipt = accept_write(*file, written.offset);
-  change_.files = {file->ino};
+  change_of(family_).files = {file->ino};
   note_changed({});
   std::optional<StepNo> step;
   const bool readable = has_local_readers(file->ino);
   const bool told = request->complete_for_sender(file, written.offset, resized, [&] {
     if (!step) step = store_write(file, *receipt);
     if (step) (void)d_.stream.wait_committed(*step);
-    uncommitted_->admit_truncate();
+    uncommitted_.front().admit_truncate();
   });
   request.reset();
   d_.kernel.break_leases(file->ino, /*writes=*/true);
@@ -333,95 +410,6 @@ std::optional<StepNo> Executor::store_write(const InodeRef& pinned, WriteReceipt
   if (std::exchange(receipt.completed, true)) return pinned->stored_by();
   // A truncate may have removed the data before any transaction had all of it.
   return d_.stream.append({.mutations = {{receipt.key, receipt.complete}}});
-}
-
-// --- Names
-
-Result<FamilyState*> Executor::begin_change(Attempt& a) {
-  ETCFS_CHECK(admit(a));
-  ETCFS_CHECK(check_name(request_.name));
-  if (!request_.ino.is_directory()) return Reason::kNotDirectory;
-  a.set_receipt([this](meta::Step& step, Ino created) {
-    step.put(receipt_key(), meta::encode(meta::Receipt{.id = request_.id, .ino = created}));
-  });
-  ETCFS_TRY(FamilyState* const dir, a.directory(request_.ino, LockMode::kExclusive));
-  change_ = {.family = family_,
-             .names = {request_.name, request_.new_name},
-             .before = ForwardedChanges::Times::of(*dir->dir())};
-  return dir;
-}
-
-// kNotFound if the name does not exist.
-Result<void> Executor::prepare_removal(Attempt& a, const FamilyState& dir, std::string_view name) {
-  ETCFS_TRY(const DirEntry* entry, a.existing(dir, name));
-  if (entry->is_directory() || entry->ino.family() != family_) return kNeedsLock;
-  // A local rename may have brought a name with a timeout from another directory.
-  if (KernelCoherence::may_cache_names(dir)) return kNeedsLock;
-  ETCFS_TRY(const InodeRef file, a.named_inode(*entry, LockMode::kExclusive));
-  // A deletion would drop this data, which a rejoin needs if it skips the removal.
-  if (file->rec().nlink == 1 && d_.io.is_dirty(*file) && !d_.cache.has_unknown_users(dir))
-    return kNeedsLock;
-  d_.kernel.before_forwarded_removal(entry->ino);
-  change_.files.push_back(entry->ino);
-  return {};
-}
-
-// Nothing has blocked since the change.
-StepNo Executor::note_changed(StepNo step) {
-  change_.step = step;
-  uncommitted_.emplace(d_.cache.uncommitted(), std::move(change_));
-  return step;
-}
-
-Reply Executor::finish_change(StepNo step, Reply reply) {
-  if (!d_.stream.wait_committed(step)) return {.verdict = Verdict::kUnknown};
-  return reply;
-}
-
-Result<Reply> Executor::create() {
-  Reply reply;
-  ETCFS_TRY(const StepNo step, d_.runner.run(Access::kCreate, [&](Attempt& a) -> Result<StepNo> {
-    ETCFS_TRY(FamilyState* const dir, begin_change(a));
-    if (!dir->allocates_here() || dir->numbers.next() > kMaxIndex) return kNeedsLock;
-    const NewInode what{.mode = (request_.mode & 07777) | S_IFREG};
-    ETCFS_TRY(const NamedInode made,
-              d_.entries.create(a, who_, {request_.ino, request_.name}, what));
-    d_.open_refs.note_sender(*dir, from_.sender.node, from_.sender.epoch);
-    reply.attributes = to_message(attributes_of(*made.inode, d_.io));
-    change_.files.push_back(made.inode->ino);
-    return note_changed(made.step);
-  }));
-  return finish_change(step, std::move(reply));
-}
-
-Result<Reply> Executor::unlink() {
-  ETCFS_TRY(
-      const StepNo step, d_.runner.run_freeing(Access::kDelete, [&](Attempt& a) -> Result<StepNo> {
-        ETCFS_TRY(const FamilyState* dir, begin_change(a));
-        ETCFS_CHECK(prepare_removal(a, *dir, request_.name));
-        ETCFS_TRY(const StepNo unlinked, d_.entries.unlink(a, who_, {request_.ino, request_.name}));
-        return note_changed(unlinked);
-      }));
-  return finish_change(step);
-}
-
-Result<Reply> Executor::rename() {
-  ETCFS_CHECK(check_name(request_.new_name));
-  const RenameRequest asked{{request_.ino, request_.name},
-                            {request_.ino, request_.new_name},
-                            request_.no_replace ? RenameMode::kNoReplace : RenameMode::kReplace};
-  NameBarrier barrier(d_.barriers);
-  ETCFS_TRY(const StepNo step,
-            d_.runner.run_freeing(Access::kRewrite, [&](Attempt& a) -> Result<StepNo> {
-              ETCFS_TRY(const FamilyState* dir, begin_change(a));
-              ETCFS_CHECK(prepare_removal(a, *dir, asked.from.name));
-              const Result<void> target = prepare_removal(a, *dir, asked.to.name);
-              if (!target && target.error() != Reason::kNotFound) return target.error();
-              ETCFS_TRY(const Renamed renamed, d_.renames.rename(a, who_, asked, barrier));
-              // Two names of one file: nothing has changed, but the reply shows both.
-              return std::max(note_changed(renamed.step), dir->dir()->stored_by());
-            }));
-  return finish_change(step);
 }
 
 // --- For the sender's background work

@@ -1,53 +1,25 @@
 #include "fs/forward/forwarded_call.h"
 
 #include <fcntl.h>
-#include <sys/stat.h>
 
 #include <cstring>
 
+#include "base/metrics.h"
+#include "fs/bodies/listing_position.h"
 #include "fs/file/attributes.h"
 #include "fs/permissions/acl.h"
 
 namespace etcfs::fs::forward {
 namespace {
 
-constexpr unsigned kMaxSizeRaces = 3;
+constexpr unsigned kMaxRaces = 3;
 
 }  // namespace
 
-// A descriptor that can read needs the file's lock. Its pages do, and without pages the kernel
-// would end an asynchronous read at the size that it has cached.
-Use ForwardedCall::use_of_open(int open_flags) {
-  if (open_flags & O_TRUNC) return Use::kFileChange;
-  return (open_flags & (O_ACCMODE | kOpenForExec)) == O_WRONLY ? Use::kRead : Use::kFileRead;
-}
-
-Use ForwardedCall::use_of_read(std::uint64_t offset, std::size_t size, bool direct) {
-  if (direct) return Use::kRead;
-  return offset + size <= kMaxTransferBytes ? Use::kFileRead : Use::kLocal;
-}
-
-Use ForwardedCall::use_of_rename(const RenameRequest& asked) {
-  const bool local =
-      asked.from.parent != asked.to.parent || asked.mode == RenameMode::kExchange || asked.whiteout;
-  return local ? Use::kLocal : Use::kChange;
-}
-
-// The kernel may split a cached append, and only the lock keeps the parts together.
-Use ForwardedCall::use_of_write(const WriteRequest& write, bool direct) {
-  if (write.data.size() > kMaxTransferBytes) return Use::kLocal;
-  return write.mapped || (write.append && !direct) ? Use::kFileChange : Use::kChange;
-}
-
 // Only this node knows the marks of the changes that it has discarded.
 bool ForwardedCall::is_routed() const {
-  if (!route_ || route_->dropped || d_.opens.discarded().has_file_of(ino_.family())) return false;
-  if (!ino_.is_directory() && d_.cache.borrows(ino_.family()) &&
-      d_.cache.file_lock(ino_) != LockMode::kNone)
-    return false;
-  const Usage* usage = d_.activity.find(ino_.family());
-  return !(usage && d_.policy.is_bursting(*usage, rt::now())) &&
-         !d_.kernel.has_stale_names(ino_.family());
+  return route_ && !route_->dropped && !d_.opens.discarded().has_file_of(ino_.family()) &&
+         (ino_.is_directory() || d_.cache.file_lock(ino_) == LockMode::kNone);
 }
 
 bool ForwardedCall::expect_entry() {
@@ -57,71 +29,108 @@ bool ForwardedCall::expect_entry() {
 
 Forwarder::Outcome ForwardedCall::ask(Request request) {
   request.ino = ino_;
-  Forwarder::Outcome reply;
-  if (is_routed()) reply = d_.forwarder.ask(*route_, std::move(request));
-  // This node's own release may have left stale names meanwhile.
-  if (reply && !d_.kernel.has_stale_names(ino_.family())) return reply;
-  expected_.reset();
-  return std::nullopt;
+  return is_routed() ? d_.forwarder.ask(*route_, std::move(request)) : std::nullopt;
 }
 
-Result<Forwarder::Outcome> ForwardedCall::change(const Caller& caller, Request request) {
-  request.ino = ino_;
-  Result<Forwarder::Outcome> outcome = d_.forwarder.change(is_routed() ? route_.get() : nullptr,
-                                                           caller, std::move(request), expected_);
-  if (!outcome || !*outcome) expected_.reset();
-  return outcome;
-}
-
-// After a fence, the next epoch answers from the reply cache.
-Result<void> ForwardedCall::finish(const Caller& caller, Ino ino, Handle handle,
-                                   std::uint64_t value) {
-  d_.reply_cache.record(caller, ino, handle, value);
-  return d_.lease.wait();
-}
-
-// --- Reading
+// --- Names
 
 Forwarded<Entry> ForwardedCall::lookup(KernelCoherence::Lookup& request, std::string_view name) {
-  if (!route_ || !expect_entry()) return std::nullopt;
+  if (!expect_entry()) return std::nullopt;
   if (const std::optional<Entry> entry = find_entry(request, name)) return *entry;
-  expected_.reset();
+  expected_ = expected_elsewhere_ = nullptr;
   return std::nullopt;
 }
 
 std::optional<Entry> ForwardedCall::find_entry(KernelCoherence::Lookup& request,
                                                std::string_view name) {
-  std::optional<Attr> found = find_attributes(name);
+  std::optional<Attr> found = find_leased(name);
+  if (!found) found = find_attributes(name);
   if (!found) return std::nullopt;
-  if (found->ino == Ino{}) return Entry{};
+  const Ino ino = found->ino;
+  if (ino == Ino{}) return Entry{};
   // A race with a rename is decided under the lock; see FoundNames.
-  auto others = request.other_names(found->ino);
-  while (!others && request.wait()) others = request.other_names(found->ino);
+  auto others = request.other_names(ino);
+  while (!others && request.wait()) others = request.other_names(ino);
   if (!others || !others->empty()) return std::nullopt;
-  if (found->ino.is_directory()) found = subdirectory(found->ino);
+  const bool described = found->mode != 0;
+  if (ino.is_directory())
+    found = subdirectory(*found);
+  else if (!described)
+    found = lock_found(ino);
   if (!found || !d_.lease.serving()) return std::nullopt;
-  d_.registrations.note_told(found->ino, found->size);
+  if (described) d_.registrations.note_told(ino, found->size);
+  if (ino.family() != ino_.family()) d_.routes.note_found({ino_, name}, ino);
   return request.reply_forwarded(*found);
 }
 
-// Of a file that this node has on loan exclusively, the reply has only the number.
-std::optional<Attr> ForwardedCall::find_attributes(std::string_view name) {
-  for (bool borrows = d_.cache.borrows(ino_.family());; borrows = false) {
-    const Forwarder::Outcome reply =
-        ask({.kind = Kind::kLookup, .name = std::string(name), .borrows = borrows});
-    if (!reply) return std::nullopt;
-    const Attr found = from_message(reply->attributes);
-    if (!borrows || found.mode != 0 || found.ino == Ino{} || found.ino.is_directory()) return found;
-    if (const InodeRef file = d_.cache.find_locked(found.ino)) return attributes_of(*file, d_.io);
+// A file that the kernel has been told of is still covered by the registration.
+std::optional<Attr> ForwardedCall::find_leased(std::string_view name) {
+  const meta::AttributeLease* lease = d_.leased.find(ino_, name);
+  if (lease && lease->attributes.ino.family() != ino_.family()) {
+    if (!expect_in(lease->attributes.ino.family())) return std::nullopt;
+    lease = d_.leased.find(ino_, name);
   }
+  if (!lease || !d_.registrations.told_size(lease->attributes.ino) || !d_.lease.serving() ||
+      (lease->attributes.ino.family() != ino_.family() &&
+       !expected_elsewhere_->covers(lease->attributes.ino.family())))
+    return std::nullopt;
+  metrics::add(metrics::Counter::kLeasedAnswers);
+  return from_message(lease->attributes);
+}
+
+// Registers in another family of the same serving node, and returns its route.
+std::shared_ptr<Route> ForwardedCall::expect_in(Family family) {
+  const std::shared_ptr<Route> route = d_.routes.find(family);
+  if (!route || route->server != route_->server || d_.opens.discarded().has_file_of(family))
+    return nullptr;
+  expected_elsewhere_ = d_.registrations.expect(family);
+  return expected_elsewhere_ ? route : nullptr;
+}
+
+// Without a mode, the result has only the number. That is so for a file that this node has on loan,
+// for one of a family that the serving node does not serve, and for most subdirectories.
+std::optional<Attr> ForwardedCall::find_attributes(std::string_view name) {
+  for (unsigned races = 0; races < kMaxRaces; ++races) {
+    Request request{.kind = Kind::kLookup,
+                    .name = std::string(name),
+                    .borrows = d_.cache.borrows(ino_.family())};
+    const std::shared_ptr<Route> home = expect_in(route_->home);
+    const std::uint64_t grants = home ? home->grants.count() : 0;
+    if (home) request.families = {home->family};
+    const Forwarder::Outcome reply = ask(std::move(request));
+    if (!reply) break;
+    const Attr found = from_message(reply->attributes);
+    const Family family = found.ino.family();
+    if (found.ino.is_directory() && found.ino != Ino{} && reply->wanted == found.ino)
+      return lock_found(found.ino);
+    if (const InodeRef own =
+            found.mode == 0 && family == ino_.family() ? d_.cache.find_locked(found.ino) : nullptr)
+      return attributes_of(*own, d_.io);
+    if (found.ino.is_directory() || family == ino_.family()) return found;
+    if (found.mode != 0 && home && !home->dropped && !home->grants.include(found.ino, grants))
+      return found;
+    const std::shared_ptr<Route> route = d_.routes.find(family);
+    if (std::exchange(route_->home, family) == family || !route || route->server != route_->server)
+      return Attr{.ino = found.ino};
+  }
+  return std::nullopt;
+}
+
+// The name has led to the inode a moment ago. It may have been removed since.
+std::optional<Attr> ForwardedCall::lock_found(Ino ino) {
+  expected_ = expected_elsewhere_ = nullptr;  // the wait may be long, and would delay deletions
+  const Result<InodeRef> inode = d_.runner.lock_inode(Access::kRead, ino, LockMode::kShared);
+  if (!inode || (*inode)->rec().nlink == 0) return std::nullopt;
+  return attributes_of(**inode, d_.io);
 }
 
 // A subdirectory belongs to another family; see LookupBody::inode_of().
-std::optional<Attr> ForwardedCall::subdirectory(Ino ino) {
+std::optional<Attr> ForwardedCall::subdirectory(const Attr& found) {
+  const Ino ino = found.ino;
   for (LookupBody::Unlocked unlocked{.wanted = ino}; !unlocked.suspect;) {
     if (const InodeRef locked = d_.cache.find_locked(ino)) return attributes_of(*locked, d_.io);
-    if (unlocked.record) {
-      const meta::Inode& rec = unlocked.record->second;
+    if (unlocked.record || found.mode != 0) {
+      const meta::Inode rec = unlocked.record ? unlocked.record->second : directory_record(found);
       d_.removed.note_unlocked(ino, rec);
       return Attr{.ino = ino, .mode = rec.mode, .uid = rec.uid, .gid = rec.gid, .nlink = 1};
     }
@@ -130,12 +139,51 @@ std::optional<Attr> ForwardedCall::subdirectory(Ino ino) {
   return std::nullopt;
 }
 
+// Such a handle leaves nothing in the kernel's cache, so it needs no lock.
+Forwarded<OpenReply> ForwardedCall::opendir() {
+  if (!is_routed() || !ino_.is_directory() || !d_.lease.serving()) return std::nullopt;
+  return OpenReply{.handle = d_.opens.open(ino_, 0, /*directory=*/true, /*direct=*/true)};
+}
+
+// The serving node gives the last entry the highest position, so the end needs no request.
+Forwarded<void> ForwardedCall::readdir(std::uint64_t& offset, const DirFiller& fill) {
+  while (is_routed() && !d_.opens.may_cache_listing(ino_)) {
+    if (offset != 0 && ListingPosition::decode(offset).is_last()) return Result<void>{};
+    const Forwarder::Outcome reply = ask({.kind = Kind::kList, .offset = offset});
+    if (!reply || d_.opens.may_cache_listing(ino_)) break;
+    if (reply->entries.empty()) return Result<void>{};
+    for (const meta::ForwardedEntry& entry : reply->entries) {
+      if (!fill({entry.name, entry.ino, static_cast<FileType>(entry.type), entry.next_offset}))
+        return Result<void>{};
+      offset = entry.next_offset;
+    }
+  }
+  return std::nullopt;
+}
+
+// --- Attributes and data
+
+// Most requests for a directory's attributes come from permission checks, which ignore the times.
+Forwarder::Outcome ForwardedCall::ask_for_attributes() {
+  Forwarder::Outcome reply = ask({.kind = Kind::kGetattr, .accepts_old_times = true});
+  if (!reply || !reply->old_times || d_.kernel.only_checks_permissions()) return reply;
+  return ask({.kind = Kind::kGetattr});
+}
+
 Forwarded<AttrReply> ForwardedCall::getattr() {
-  for (unsigned races = 0; route_ && races < kMaxSizeRaces; ++races) {
+  for (unsigned races = 0; races < kMaxRaces && is_routed(); ++races) {
+    // This node's own release may have left stale names, which the attributes would bring in reach.
+    if (ino_.is_directory()) d_.kernel.wait_for_stale_names(ino_);
     const Time asked_at = rt::now();
-    const Forwarder::Outcome reply = ask({.kind = Kind::kGetattr});
-    if (!reply) break;
-    const Attr attributes = from_message(reply->attributes);
+    Attr attributes;
+    if (const meta::AttributeLease* lease = d_.leased.find(ino_)) {
+      metrics::add(metrics::Counter::kLeasedAnswers);
+      attributes = from_message(lease->attributes);
+    } else if (const Forwarder::Outcome reply = ask_for_attributes()) {
+      attributes = from_message(reply->attributes);
+    } else {
+      break;
+    }
     if (!d_.kernel.accept_forwarded(attributes, asked_at) || !d_.lease.serving()) continue;
     if (d_.registrations.told_size(ino_)) d_.registrations.note_told(ino_, attributes.size);
     return AttrReply{attributes};
@@ -144,8 +192,13 @@ Forwarded<AttrReply> ForwardedCall::getattr() {
 }
 
 Forwarded<std::string> ForwardedCall::getxattr(std::string_view name) {
-  if (!route_) return std::nullopt;
-  Forwarder::Outcome reply = ask({.kind = Kind::kGetxattr, .name = std::string(name)});
+  if (!is_routed()) return std::nullopt;
+  Forwarder::Outcome reply = Reply{};
+  if (const meta::AttributeLease* lease = d_.leased.find(ino_);
+      lease && !lease->has_xattrs && d_.lease.serving())
+    metrics::add(metrics::Counter::kLeasedAnswers);
+  else
+    reply = ask({.kind = Kind::kGetxattr, .name = std::string(name)});
   if (!reply) return std::nullopt;
   if (is_acl_name(name)) d_.kernel.note_forwarded_acl(ino_);
   if (!reply->data) return Reason::kNoAttribute;
@@ -153,8 +206,11 @@ Forwarded<std::string> ForwardedCall::getxattr(std::string_view name) {
 }
 
 Forwarded<OpenReply> ForwardedCall::open(const Caller& caller, int open_flags) {
-  if (!route_ || !expect_entry()) return std::nullopt;
-  if (!ask({.kind = Kind::kOpen, .open_flags = open_flags})) return std::nullopt;
+  if (!expect_entry()) return std::nullopt;
+  if (!ask({.kind = Kind::kOpen, .open_flags = open_flags})) {
+    expected_.reset();
+    return std::nullopt;
+  }
   const OpenReply opened = open_handle(ino_, open_flags);
   d_.reply_cache.record(caller, ino_, opened.handle);
   return opened;
@@ -172,7 +228,6 @@ OpenReply ForwardedCall::open_handle(Ino file, int open_flags) {
 }
 
 Forwarded<ReadReply> ForwardedCall::read(std::uint64_t offset, std::size_t size) {
-  if (!route_) return std::nullopt;
   const Forwarder::Outcome reply = ask({.kind = Kind::kRead, .offset = offset, .size = size});
   if (!reply || !reply->data || reply->data->size() > size) return std::nullopt;
   d_.kernel.break_leases(ino_, /*writes=*/true);  // no release of this node will
@@ -184,97 +239,6 @@ Forwarded<ReadReply> ForwardedCall::read(std::uint64_t offset, std::size_t size)
   std::memcpy(copy.data(), data.data(), data.size());
   out.pieces.emplace_back(copy.data(), data.size());
   return out;
-}
-
-// --- Changing
-
-Forwarded<std::size_t> ForwardedCall::write(const Caller& caller, Handle handle,
-                                            KernelCoherence::Write& request,
-                                            const WriteRequest& write) {
-  if (!is_routed() && !d_.forwarder.is_inherited(caller)) return std::nullopt;
-  request.prepare_forwarding();
-  const auto* bytes = reinterpret_cast<const char*>(write.data.data());
-  const Result<Forwarder::Outcome> outcome =
-      change(caller, {.kind = Kind::kWrite,
-                      .data = std::string(bytes, write.data.size()),
-                      .offset = write.offset,
-                      .append = write.append,
-                      .clears_set_id = write.clears_set_id,
-                      .caller = {.uid = caller.uid, .gid = caller.gid}});
-  // A part may be missing, and nothing must build on that.
-  if (!outcome && outcome.error() == Reason::kIo)
-    d_.opens.note_discarded({ino_, Ino(ino_.family(), 0)});
-  ETCFS_TRY(const Forwarder::Outcome reply, outcome);
-  if (!reply) return std::nullopt;
-  request.complete_forwarded(reply->offset);
-  ETCFS_CHECK(finish(caller, ino_, handle, write.data.size()));
-  return write.data.size();
-}
-
-Forwarded<Created> ForwardedCall::create(const Caller& caller, std::string_view name,
-                                         std::uint32_t mode, int open_flags) {
-  if (!d_.forwarder.is_inherited(caller) && (!route_ || !expect_entry())) return std::nullopt;
-  ETCFS_TRY(const Forwarder::Outcome reply, change(caller, {.kind = Kind::kCreate,
-                                                            .name = std::string(name),
-                                                            .mode = mode,
-                                                            .caller = to_message(caller)}));
-  if (!reply) return std::nullopt;
-  Attr file = from_message(reply->attributes);
-  d_.registrations.note_told(file.ino, 0);
-  const OpenReply opened = open_handle(file.ino, open_flags);
-  Result<void> done = finish(caller, file.ino, opened.handle);
-  if (done && !S_ISREG(file.mode)) {  // the reply comes from the receipt
-    const auto locked = d_.runner.lock_inode(Access::kRead, file.ino, LockMode::kShared);
-    if (locked) file = attributes_of(**locked, d_.io);
-    if (!locked) done = locked.error();
-    d_.kernel.note_forwarded_size(file);
-  }
-  if (done) return Created{{file.ino, file}, opened};
-  if (done.error() != Reason::kFenced) (void)d_.opener.close(opened.handle);
-  // After ESTALE the kernel would create the file a second time.
-  return done.error() == Reason::kStale ? Reason::kIo : done.error();
-}
-
-Forwarded<void> ForwardedCall::unlink(const Caller& caller, std::string_view name) {
-  if (!is_routed() && !d_.forwarder.is_inherited(caller)) return std::nullopt;
-  ETCFS_TRY(const Forwarder::Outcome reply, change(caller, {.kind = Kind::kUnlink,
-                                                            .name = std::string(name),
-                                                            .caller = to_message(caller)}));
-  if (!reply) return std::nullopt;
-  return finish(caller, ino_);
-}
-
-// A rename must not publish a file whose writeback fails, and only this node would know of that.
-bool ForwardedCall::store_borrowed_files() {
-  const FamilyState* fam = d_.cache.find_family(ino_.family());
-  if (!fam || !d_.cache.borrows(ino_.family())) return true;
-  std::vector<Ino> dirty;
-  for (const auto& [index, file] : fam->files.all())
-    if (d_.io.is_dirty(*file)) dirty.push_back(file->ino);
-  std::ranges::sort(dirty);
-  return std::ranges::all_of(dirty, [this](Ino ino) {
-    const Result<InodeRef> file = d_.runner.regular_for_change(ino);
-    if (!file) return file.error() == Reason::kStale;
-    const Pin pin = d_.runner.pin(*file);
-    return d_.io.flush(*file).has_value();
-  });
-}
-
-Forwarded<void> ForwardedCall::rename(const Caller& caller, KernelCoherence::Rename& request,
-                                      const RenameRequest& asked) {
-  if (!d_.forwarder.is_inherited(caller) && !(is_routed() && store_borrowed_files()))
-    return std::nullopt;
-  ETCFS_TRY(const Forwarder::Outcome reply,
-            change(caller, {.kind = Kind::kRename,
-                            .name = std::string(asked.from.name),
-                            .new_name = std::string(asked.to.name),
-                            .no_replace = asked.mode == RenameMode::kNoReplace,
-                            .caller = to_message(caller)}));
-  if (!reply) return std::nullopt;
-  d_.reply_cache.record(caller, ino_);
-  while (!request.admit()) request.wait();  // the kernel will move a name that may be stale
-  request.finish();
-  return finish(caller, ino_);
 }
 
 }  // namespace etcfs::fs::forward

@@ -33,18 +33,25 @@ Reply Forwarder::send_patiently(Route& route, Request& request, bool is_current)
     request.tenure = route.tenure;
     const std::uint64_t grants = route.grants.count();
     const Time began = rt::now();
-    reply = send(d_.channel, route.server, request, kRequestTimeout);
-    d_.routes.note_request(route, began);
+    const std::uint64_t all_grants = d_.leased.grants();
+    request.usage = to_message(d_.candidacy.own_usage(route.family));
+    reply =
+        send(d_.channel, route.server, request, with_commits(kRequestTimeout, d_.stream.latency()));
+    d_.routes.note_request(route, began, d_.stream.latency());
+    if (reply.verdict == Verdict::kDone) d_.leased.take(request, reply, all_grants, began);
+    if (reply.tenure != 0) d_.sharing.note_shared(route.family).end_switch(rt::now());
     route.tenure = std::max(route.tenure, reply.tenure);
-    const auto overtaken = [&](Ino ino) { return route.grants.include(ino, grants); };
+    const auto overtaken = [&](Ino ino) {
+      return ino.family() == route.family && route.grants.include(ino, grants);
+    };
     if (reply.verdict == Verdict::kDone && is_current &&
         (route.dropped || overtaken(request.ino) || overtaken(reply.attributes.ino)))
       reply.verdict = Verdict::kOtherTenure;
     if (reply.verdict != Verdict::kOtherTenure) break;
   }
   if (reply.verdict == Verdict::kUnknown || reply.verdict == Verdict::kNotServed) {
+    if (!route.dropped) d_.registrations.end(route.family);  // or another node may serve it now
     d_.routes.drop(route);
-    d_.registrations.end(route.family);
   }
   count_outcome(reply.verdict);
   return reply;
@@ -70,10 +77,13 @@ bool Forwarder::commit_own_steps() {
 }
 
 Result<Forwarder::Outcome> Forwarder::change(Route* route, const Caller& caller, Request request,
-                                             Registrations::Expected& expected) {
+                                             Registrations::Expected& expected, Ino& wanted) {
+  wanted = {};
   const GatePass pass = d_.lifecycle.enter();
   if (!pass) return Reason::kShutdown;
-  const Ino written = request.kind == Kind::kWrite ? request.ino : Ino{};
+  const Ino written = request.kind == Kind::kWrite  ? request.ino
+                      : request.kind >= Kind::kMake ? Effect::kNewKind
+                                                    : Ino{};
   std::shared_ptr<Change> change;
   Reply reply{.verdict = Verdict::kUnknown};
   if (const auto sent = inherited_.extract(caller.request)) {
@@ -89,10 +99,11 @@ Result<Forwarder::Outcome> Forwarder::change(Route* route, const Caller& caller,
     change = begin_change(request.id, expected);
     d_.reply_cache.record_forwarded(caller, request.id, written);
     reply = send_patiently(*route, request, /*is_current=*/false);
+    wanted = reply.wanted;
   }
   if (reply.verdict != Verdict::kUnknown)
     end_change(change, reply.verdict == Verdict::kDone ? Outcome(std::move(reply)) : Outcome());
-  Result<Outcome> outcome = change->outcome ? *change->outcome : resolve(change, request.ino);
+  Result<Outcome> outcome = change->outcome ? *change->outcome : resolve(change, request);
   if (outcome && !*outcome) d_.reply_cache.reply_sent(caller.request);
   // The next epoch fails the request if it is journaled, and would otherwise execute it.
   if (!outcome && outcome.error() == Reason::kFenced && !d_.reply_cache.is_journaled())
@@ -117,9 +128,13 @@ void Forwarder::end_change(const std::shared_ptr<Change>& change, Result<Outcome
 }
 
 // The search goes on in the background if the caller is killed or its soft timeout expires.
-Result<Forwarder::Outcome> Forwarder::resolve(const std::shared_ptr<Change>& change, Ino changed) {
-  d_.lifecycle.spawn(
-      [this, change, changed] { end_change(change, read_receipt(change->id, changed)); });
+Result<Forwarder::Outcome> Forwarder::resolve(const std::shared_ptr<Change>& change,
+                                              const Request& request) {
+  // A previous process may have sent a rename to the serving node of either directory.
+  const Ino other = request.kind == Kind::kMove ? request.other : Ino{};
+  d_.lifecycle.spawn([this, change, changed = request.ino, other] {
+    end_change(change, read_receipt(change->id, changed, other));
+  });
   const rt::WaitScope wait_scope(rt::WaitCause::kLock);
   while (
       !ended_.wait_until(rt::now() + kOutcomePoll, [&] { return change->outcome.has_value(); })) {
@@ -143,7 +158,8 @@ Result<void> Forwarder::await_lock(Ino ino, LockMode mode) {
   }
 }
 
-Result<Forwarder::Outcome> Forwarder::read_receipt(std::uint64_t id, Ino changed) {
+Result<Forwarder::Outcome> Forwarder::read_receipt(std::uint64_t id, Ino changed, Ino other) {
+  if (other != Ino{}) ETCFS_CHECK(await_lock(other, LockMode::kExclusive));
   // The directory's lock proves that the tenure is over, and after that the file's lock proves that
   // the write has ended. One request for both would block the directory while the file is stuck.
   ETCFS_CHECK(await_lock(Ino(changed.family(), 0),

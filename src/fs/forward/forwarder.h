@@ -14,6 +14,8 @@
 #include <set>
 #include <vector>
 
+#include "fs/forward/candidacy.h"
+#include "fs/forward/leased_answers.h"
 #include "fs/forward/messages.h"
 #include "fs/forward/registrations.h"
 #include "fs/forward/routes.h"
@@ -34,7 +36,10 @@ class Forwarder {
     const RecordReader& reader;
     ReplyCache& reply_cache;
     OperationRunner& runner;
+    cluster::Sharing& sharing;
+    const Candidacy& candidacy;
     Routes& routes;
+    LeasedAnswers& leased;
     Registrations& registrations;
     std::uint64_t generation;
     Nanos request_lifetime;
@@ -54,9 +59,10 @@ class Forwarder {
   }
   // After an error the change may have taken effect. After success the caller records the result in
   // the reply cache before it blocks. A reply from a receipt has only the inode number and the
-  // offset. `expected` lasts at least until the outcome is known. Blocks.
+  // offset. `expected` lasts at least until the outcome is known. See Reply::wanted for `wanted`.
+  // Blocks.
   Result<Outcome> change(Route* route, const Caller& caller, Request request,
-                         Registrations::Expected& expected);
+                         Registrations::Expected& expected, Ino& wanted);
 
   // Blocks while a change whose caller has given up may still take effect. Otherwise it could land
   // after that caller's advisory locks have gone. kTimeout on a soft mount.
@@ -90,9 +96,9 @@ class Forwarder {
   bool commit_own_steps();
   std::shared_ptr<Change> begin_change(std::uint64_t id, Registrations::Expected expected);
   void end_change(const std::shared_ptr<Change>& change, Result<Outcome> outcome);
-  Result<Outcome> resolve(const std::shared_ptr<Change>& change, Ino changed);
+  Result<Outcome> resolve(const std::shared_ptr<Change>& change, const Request& request);
   Result<void> await_lock(Ino ino, LockMode mode);
-  Result<Outcome> read_receipt(std::uint64_t id, Ino changed);
+  Result<Outcome> read_receipt(std::uint64_t id, Ino changed, Ino other);
 
   const Deps d_;
   Slots busy_slots_, used_slots_;

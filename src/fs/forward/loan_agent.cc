@@ -20,19 +20,16 @@ std::optional<peer::PeerId> LoanAgent::lender_of(Family family) const {
   return route->server;
 }
 
-bool LoanAgent::await_lending(Family family, bool exclusive) {
-  return d_.services.await_tenure(family, /*change=*/exclusive) != 0;
-}
-
 meta::LoanReply LoanAgent::send(const peer::PeerId& to, const meta::LoanRequest& request) {
   const bool borrows = request.kind == meta::LoanRequest::Kind::kBorrow;
   const Time began = rt::now();
-  const peer::Reply sent = d_.channel.call(to, peer::Service::kLoans, meta::encode(request),
-                                           rt::now() + (borrows ? kBorrowTimeout : kRecallTimeout));
+  const peer::Reply sent = d_.channel.call(
+      to, peer::Service::kLoans, meta::encode(request),
+      rt::now() + with_commits(borrows ? kBorrowTimeout : kRecallTimeout, d_.stream.latency()));
   const bool replied = sent.delivery == peer::Delivery::kReplied;
   if (const std::shared_ptr<Route> route = d_.routes.find(request.family);
       route && route->server == to) {
-    d_.routes.note_request(*route, began);
+    d_.routes.note_request(*route, began, d_.stream.latency());
     if (!replied) d_.routes.drop(*route);
   }
   return replied ? meta::decode_loan_reply(sent.payload).value_or({}) : meta::LoanReply{};

@@ -12,6 +12,7 @@ class LoanAgent final : public cluster::LoanClient {
  public:
   struct Deps {
     const meta::Keys& keys;
+    const meta::CommitStream& stream;
     peer::Channel& channel;
     MemoryFile* memory;  // may be null
     const FileIo& io;
@@ -25,7 +26,7 @@ class LoanAgent final : public cluster::LoanClient {
   explicit LoanAgent(const Deps& deps) : d_(deps) {}
 
   std::optional<peer::PeerId> lender_of(Family family) const override;
-  bool await_lending(Family family, bool exclusive) override;
+  bool await_lending(Family family) override { return d_.services.await_tenure(family) != 0; }
   bool lends(Family family) const override { return d_.services.has_tenure(family); }
   meta::LoanReply send(const peer::PeerId& to, const meta::LoanRequest& request) override;
   Use use_of(Ino file) const override;

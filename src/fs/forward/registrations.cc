@@ -10,7 +10,6 @@ namespace etcfs::fs::forward {
 namespace {
 
 constexpr Nanos kRegistrationTimeout = 200ms, kExpectationTimeout = 100ms;
-constexpr Nanos kRegistrationIdle = 500ms;
 // A registration is renewed at this many files, which evicts the idle ones from the kernel.
 constexpr std::size_t kMaxToldFiles = 4096;
 constexpr std::int64_t kKeysPerPage = 1000;
@@ -51,8 +50,8 @@ void Registrations::run(Family family) {
     registration.ending = registration.wanted = false;
     registration.used = rt::now();
     changed_.notify_all();
-    while (!stopping_ && !registration.ending && rt::now() < registration.used + kRegistrationIdle)
-      changed_.wait_until(registration.used + kRegistrationIdle);
+    while (!stopping_ && !registration.ending && rt::now() < registration.used + d_.idle)
+      changed_.wait_until(registration.used + d_.idle);
     registration.usable = false;
     for (const auto& [file, size] : registration.told)
       d_.cache.forwarding().forget_registered(file);

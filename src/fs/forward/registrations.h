@@ -31,6 +31,7 @@ class Registrations {
     MetadataCache& cache;
     const OpenFileTable& opens;
     OpenReferences& open_refs;
+    Nanos idle;  // after which a registration ends
   };
   explicit Registrations(const Deps& deps) : d_(deps) {}
 
@@ -40,6 +41,7 @@ class Registrations {
     Expectation(Registrations& owner, Family family);
     ~Expectation();
     Expectation(const Expectation&) = delete;
+    bool covers(Family family) const { return owner_.expected_.at(serial_) == family; }
 
    private:
     Registrations& owner_;

@@ -3,11 +3,13 @@
 #pragma once
 
 #include <array>
+#include <deque>
 #include <map>
 #include <memory>
 
 #include "base/ids.h"
 #include "cluster/lock_modes.h"
+#include "fs/types.h"
 #include "peer/channel.h"
 #include "peer/slow_peers.h"
 #include "rt/rt.h"
@@ -42,11 +44,12 @@ struct Route {
   Time offered{};
   bool dropped = false;
   Grants grants{};
+  Family home{};  // the latest other family whose file a lookup has found here
 };
 
 class Routes {
  public:
-  explicit Routes(bool keeps_slow) : keeps_slow_(keeps_slow) {}  // true for the eager policy
+  explicit Routes(bool keeps_slow) : keeps_slow_(keeps_slow) {}  // true if forwarding is forced
 
   // Null if there is none.
   std::shared_ptr<Route> find(Family family) const {
@@ -72,8 +75,26 @@ class Routes {
       found->second->grants.add(std::move(files));
   }
   bool avoids(const peer::PeerId& server) const { return slow_.avoids(server, rt::now()); }
-  // For these two, the caller keeps the route alive.
-  void note_request(Route& route, Time began) {
+  // The inodes of other families that the latest lookups have found. A change of such a name names
+  // the family at once, which saves a round trip. Ino{} if there is none.
+  void note_found(Place place, Ino ino) {
+    constexpr std::size_t kRemembered = 16;
+    found_.push_front({place.parent, std::string(place.name), ino});
+    if (found_.size() > kRemembered) found_.pop_back();
+  }
+  Ino take_found(Place place) {
+    const auto is_there = [&](const Found& found) {
+      return found.directory == place.parent && found.name == place.name;
+    };
+    const auto latest = std::ranges::find_if(found_, is_there);
+    const Ino ino = latest == found_.end() ? Ino{} : latest->ino;
+    std::erase_if(found_, is_there);
+    return ino;
+  }
+  // For these two, the caller keeps the route alive. `commit` is this node's own latency of one.
+  void note_request(Route& route, Time began, Nanos commit) {
+    constexpr Nanos kLongestCommits = 200ms;
+    began += std::min(4 * commit, kLongestCommits);
     if (!keeps_slow_ && slow_.note_request(route.server, began, rt::now())) drop(route);
   }
   void drop(Route& route) {
@@ -81,12 +102,18 @@ class Routes {
   }
 
  private:
+  struct Found {
+    Ino directory;
+    std::string name;
+    Ino ino;
+  };
   static bool has_expired(const Route& route) {
     return rt::now() >= route.offered + 3 * kOfferInterval;
   }
 
   const bool keeps_slow_;
   peer::SlowPeers slow_;
+  std::deque<Found> found_;
   std::map<Family, std::shared_ptr<Route>> routes_;
 };
 

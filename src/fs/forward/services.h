@@ -1,28 +1,20 @@
-// Services: the families that this node serves, and its answers to the offers of other nodes
-// (docs/architecture/forwarding.md).
+// Services: the families that this node serves (docs/architecture/forwarding.md).
 //
-// A service begins when this node has released all of the family, so its kernel has no copy. Until
-// it ends, the kernel gets no names, attributes or listings to cache. A tenure is a part of a
-// service in which the node holds the whole family exclusively, except for the files that it has
-// lent. The start of any other release ends it. Its number is never used again, and nobody learns
-// it before it has begun.
+// While a service lasts, the kernel gets no names, attributes or listings to cache. The node first
+// releases all of the family, so that the kernel has no older copy either. A tenure is a part of a
+// service in which the node then holds the whole family exclusively, except for the files that it
+// has lent. The start of any other release ends it. Its number is never used again, and nobody
+// learns it before it has begun.
 #pragma once
 
-#include <functional>
 #include <map>
 #include <memory>
-#include <set>
-#include <vector>
 
-#include "cluster/lock_service.h"
-#include "fs/cache/contention_hints.h"
-#include "fs/cache/metadata_cache.h"
-#include "fs/forward/activity.h"
-#include "fs/forward/messages.h"
+#include "fs/forward/candidacy.h"
 #include "fs/forward/orphan_poll.h"
 #include "fs/forward/registrations.h"
 #include "fs/forward/routes.h"
-#include "fs/options.h"
+#include "fs/forward/service_load.h"
 
 namespace etcfs::fs::forward {
 
@@ -31,70 +23,89 @@ class Services {
   struct Deps {
     KernelCoherence& kernel;
     const meta::Guard& guard;
-    const meta::CommitStream& stream;
-    const cluster::Membership& membership;
     peer::Channel& channel;
     cluster::LockService& locks;
     Lifecycle& lifecycle;
-    const ContentionHints& hints;
     MetadataCache& cache;
-    OpenFileTable& opens;
-    const Policy& policy;
-    Activity& activity;
+    Candidacy& candidacy;
+    Decisions& decisions;
     Routes& routes;
     Registrations& registrations;
     OrphanPoll& orphans;
-    const FsOptions& options;
+    std::uint64_t generation;
   };
   explicit Services(const Deps& deps) : d_(deps) {}
 
-  // The lock's events. None of them blocks. If note_handoff() returns true, the release should keep
-  // nothing, and a service follows it.
-  bool note_handoff(Family family);
+  // No member blocks unless it says so. The caller of begin() has found no obstacle.
+  void begin(Family family);
+  // Begins to serve `family` because an operation uses it together with `served`. False if this
+  // node cannot.
+  bool begin_beside(Family family, Family served);
+  // The same for a request, unless a node with a lower name serves `family`: that one is asked to
+  // take `served` over. True if `family` has a tenure. Blocks briefly.
+  bool join(Family family, Family served);
+  // Asks the node that serves `served` to serve `family` too. Blocks briefly.
+  bool ask_to_join(peer::PeerId server, Family family, Family served);
+  void note_together(Family one, Family other);  // their services end together
+  // Gives this node a directory's exclusive lock, with no copy in its kernel, for a forwarded
+  // rmdir. The kernel gets no copy while the result lives. Null after a failure. Blocks briefly.
+  std::shared_ptr<void> enclose(Family family);
+
+  bool serves(Family family) const { return !services_.empty() && services_.contains(family); }
+  bool is_continuing(Family family) const;
+  void end(Family family, Cause why);
+  void stop();
+
+  // The lock's events.
   void note_release_begun(Family family);
-  void note_released(Family family, const LockRelease& release);
+  void note_released(Family family);
 
   // The current tenure, for a request. 0 if none begins soon. Blocks briefly.
-  std::uint64_t await_tenure(Family family, bool change);
+  std::uint64_t await_tenure(Family family);
   bool has_tenure(Family family, std::uint64_t tenure) const;
   bool has_tenure(Family family) const;  // any
 
-  // None of these blocks.
-  void fail(Family family);  // ends the service, because this node's device delays the senders
-  Verdict on_offer(const peer::PeerId& server, Family family);
-  void on_end(const peer::PeerId& server, const Request& request);
-
-  void stop();
+  // For the policy. All three ignore a family that this node does not serve.
+  void note_usage(Family family, const NodeName& node, const std::vector<float>& usage);
+  void note_access(const NodeName& node, Ino ino, bool exclusive);
+  void note_own_access(Ino ino, bool exclusive) {
+    if (!services_.empty()) note_access(d_.guard.node(), ino, exclusive);
+  }
 
  private:
+  // The services that are used together.
+  struct Group {
+    std::map<Family, double> gains;  // of moving the lock
+    Time reviewed = rt::now();
+    Nanos forgone{};  // the sum of those gains over time
+    bool over = false;
+  };
   struct Service {
     const Family family;
-    const Time began = rt::now();
+    ServiceLoad load;
+    std::shared_ptr<Group> group;
     std::uint64_t tenure = 0;
-    Review review = Review::kContinue;
-    Load load{.window = rt::now()};
-    Time offered{};
+    std::optional<Cause> ended{};
+    Time requested = rt::now(), conflicted = rt::now(), offered{}, first_tenure{};
     bool offering = false;
     rt::Condition changed{};
   };
 
-  bool may_forward(Family family) const;
-  bool may_serve(Family family) const;
-  bool has_private_file(Family family) const;
-  std::vector<peer::PeerId> reachable_peers() const;
-  std::vector<Verdict> broadcast(const Request& request);
+  Service* find(Family family) const;
+  void begin(Family family, std::shared_ptr<Group> group, Cause why);
   void run(const std::shared_ptr<Service>& service);
   void offer(Service& service);
+  bool clear_kernel(Family family);
   void begin_tenure(Service& service);
   void review(Service& service);
-  static void end(Service& service, Review why);
+  static void end(Service& service, Cause why);
   void withdraw(const Service& service);
+  Nanos patience(Nanos usual) const;
 
   const Deps d_;
-  std::set<Family> starting_;
+  cluster::Sharing& sharing_ = d_.locks.sharing();
   std::map<Family, std::shared_ptr<Service>> services_;
-  std::uint64_t last_tenure_ = d_.options.generation << 32;
-  bool stopping_ = false;
+  std::uint64_t last_tenure_ = d_.generation << 32;
 };
 
 }  // namespace etcfs::fs::forward

@@ -11,7 +11,6 @@ namespace {
 
 constexpr std::uint32_t kMaxQueriedFiles = 64;
 constexpr std::uint64_t kAnswersPerListing = 8;  // ls -l asks several times for each file
-constexpr Nanos kAnswerWindow = 10s;
 
 }  // namespace
 
@@ -59,10 +58,11 @@ std::vector<InodeRef> QueryResponder::cached_files(Family f, const FileModes& fi
 // With the lock, the other node could cache the attributes. It gets the lock once its queries have
 // cost more than reading the pages again would.
 bool QueryResponder::take_answer(const InodeState& file) {
-  const std::uint64_t worth = d_.kernel.bytes_lost_by_sharing(file) / d_.bytes_per_answer;
+  const std::uint64_t worth = d_.kernel.bytes_lost_by_sharing(file) / d_.tuning.bytes_per_answer;
   if (worth < kAnswersPerListing) return false;
   const Time now = rt::now();
-  std::erase_if(answers_, [now](const auto& a) { return a.second.since + kAnswerWindow <= now; });
+  std::erase_if(answers_,
+                [&](const auto& a) { return a.second.since + d_.tuning.file_memory <= now; });
   return answers_.try_emplace(file.ino, Answers{now}).first->second.count++ < worth;
 }
 

@@ -27,7 +27,7 @@ class QueryResponder {
     const LeaseMonitor& lease;
     MetadataCache& cache;
     OpenFileTable& opens;
-    std::uint64_t bytes_per_answer;  // see FsOptions
+    const cluster::SharingTuning& tuning;
   };
   explicit QueryResponder(const Deps& deps) : d_(deps) {}
 

@@ -7,13 +7,7 @@
 namespace etcfs::fs {
 namespace {
 
-constexpr Nanos kBusyFor = 1s;
-constexpr std::size_t kMaxDirtyFiles = 16;
 constexpr std::size_t kMaxBusyRanges = 8, kMaxKeptRanges = 32;
-// A file that has been open for this long will probably stay open during the next turns.
-constexpr Nanos kLongOpen = 500ms;
-// Operations continue during the first part of a release. The files that they create stay here.
-constexpr std::uint32_t kLateCreates = 8;
 
 // Covers sorted indices with few ranges, by closing the smallest gaps first.
 FileModes ranges_over(const std::vector<std::uint32_t>& indices,
@@ -57,11 +51,14 @@ LockModes ReleasePolicy::choose_keep(Family f, const LockModes& held, const Lock
   if (!fam) return keep;
   // A node that will create files also needs the unused indices.
   if (asked.names == LockMode::kExclusive && fam->allocates_here()) {
-    const bool creating = held.names == LockMode::kExclusive && d_.hints.is_steady(f);
-    release_range(keep.files, fam->numbers.next() + (creating ? kLateCreates : 0), kMaxIndex);
+    // Operations continue during the first part of a release. The files that they create stay here.
+    const bool creating = held.names == LockMode::kExclusive && d_.sharing.is_steady(f);
+    release_range(keep.files, fam->numbers.next() + (creating ? tuning_.late_creates : 0),
+                  kMaxIndex);
   }
   if (asked.names == LockMode::kShared && asked.files.none()) share_with_reader(*fam, keep.files);
-  if (keep.names == LockMode::kNone && (spread ? d_.hints.is_steady(f) : d_.hints.moves_whole(f)))
+  if (keep.names == LockMode::kNone &&
+      (spread ? d_.sharing.is_steady(f) : d_.sharing.moves_whole(f)))
     release_with_directory(*fam, keep.files);
   else if (!asked.files.none())
     yield_idle_files(*fam, asked.files.strongest(), spread, keep);
@@ -73,7 +70,7 @@ LockModes ReleasePolicy::choose_keep(Family f, const LockModes& held, const Lock
 }
 
 cluster::Pace ReleasePolicy::pace(Family f) const {
-  if (!d_.hints.is_steady(f)) return cluster::Pace::kOccasional;
+  if (!d_.sharing.is_steady(f)) return cluster::Pace::kOccasional;
   const FamilyState* fam = d_.cache.find_family(f);
   return fam && fam->pins.any() ? cluster::Pace::kInRequest : cluster::Pace::kSteady;
 }
@@ -82,9 +79,12 @@ cluster::Pace ReleasePolicy::file_pace(Family f, const FileModes& files) const {
   const Time now = rt::now();
   cluster::Pace pace = cluster::Pace::kOccasional;
   for (const Ino ino : d_.opens.in_family(f)) {
-    const IoStream& stream = d_.opens.info(ino)->stream;
-    if (files.at(ino.index()) == LockMode::kNone || !stream.is_steady(now)) continue;
-    if (stream.is_active(now)) return cluster::Pace::kInRequest;
+    const cluster::Streak& streak = d_.opens.info(ino)->streak;
+    const Nanos idle = streak.idle_time(now);
+    if (files.at(ino.index()) == LockMode::kNone || !streak.is_busy(tuning_) ||
+        idle >= tuning_.shortest_turn)
+      continue;
+    if (idle <= tuning_.idle_gap) return cluster::Pace::kInRequest;
     pace = cluster::Pace::kSteady;
   }
   return pace;
@@ -104,7 +104,8 @@ void ReleasePolicy::release_with_directory(const FamilyState& fam, FileModes& ke
   std::vector<std::uint32_t> in_use;
   for (const Ino ino : d_.opens.in_family(fam.family)) {
     const OpenInfo& open = *d_.opens.info(ino);
-    const bool long_open = open.user_handles > 0 && open.since + kLongOpen <= rt::now();
+    // Such a file will probably stay open during the next turns.
+    const bool long_open = open.user_handles > 0 && open.since + 2 * tuning_.round <= rt::now();
     if (!ino.is_directory() && (open.writers > 0 || long_open || d_.advisory.held_here(ino)))
       in_use.push_back(ino.index());
   }
@@ -122,7 +123,7 @@ void ReleasePolicy::share_with_reader(const FamilyState& fam, FileModes& keep) c
     else if (d_.io.is_dirty(*inode))
       ++dirty;
   }
-  if (dirty > kMaxDirtyFiles) return;
+  if (dirty > tuning_.dirty_files) return;
   std::sort(written.begin(), written.end());
   weaken(keep, LockMode::kShared, merge(ranges_over(written), unused_indices(fam)));
 }
@@ -161,12 +162,12 @@ std::vector<const InodeState*> ReleasePolicy::candidates(const FamilyState& fam)
 }
 
 bool ReleasePolicy::busy(const InodeState& inode) const {
-  return inode.used_within(kBusyFor) || is_active(inode) || has_writer(inode);
+  return inode.used_within(tuning_.recent) || is_active(inode) || has_writer(inode);
 }
 
 bool ReleasePolicy::is_active(const InodeState& inode) const {
   return inode.pins.any() || d_.io.is_dirty(inode) ||
-         (inode.used_within(kBusyFor) && d_.opens.open_by_user(inode.ino));
+         (inode.used_within(tuning_.recent) && d_.opens.open_by_user(inode.ino));
 }
 
 bool ReleasePolicy::has_writer(const InodeState& inode) const {

@@ -2,8 +2,8 @@
 // releases more than was requested where that saves a second handoff. It changes no state.
 #pragma once
 
+#include "cluster/sharing/sharing.h"
 #include "fs/advisory/advisory.h"
-#include "fs/cache/contention_hints.h"
 #include "fs/cache/metadata_cache.h"
 #include "fs/file/file_io.h"
 #include "fs/open/open_file_table.h"
@@ -14,7 +14,7 @@ class ReleasePolicy {
  public:
   struct Deps {
     FileIo& io;
-    const ContentionHints& hints;
+    const cluster::Sharing& sharing;
     MetadataCache& cache;
     const OpenFileTable& opens;
     const Advisory& advisory;
@@ -39,6 +39,7 @@ class ReleasePolicy {
   bool has_writer(const InodeState& inode) const;
 
   const Deps d_;
+  const cluster::SharingTuning& tuning_ = d_.sharing.tuning();
 };
 
 }  // namespace etcfs::fs

@@ -114,6 +114,35 @@ void CachedReplies::expire_names(FamilyState& fam) {
   }
 }
 
+bool CachedReplies::expire(Family directory, std::vector<std::string> names, Time timeout) {
+  bool expired = true;
+  for (; expired && !names.empty(); names = d_.stale_names.take_moved(directory))
+    expired = d_.kernel.expire_names(Ino(directory, 0), std::move(names), timeout);
+  if (!expired) rt::sleep_until(timeout);
+  return expired;
+}
+
+Time CachedReplies::expire_after_rename(Place from, Place to) {
+  Time timeout = d_.stale_names.latest_timeout();
+  for (const Place& place : {from, to})
+    if (const FamilyState* fam = d_.cache.find_family(place.parent.family()))
+      timeout = std::max(timeout, names_until(*fam) + kExpiryMargin);
+  for (const Place& place : {from, to}) {
+    const Family directory = place.parent.family();
+    d_.stale_names.add(directory, timeout);
+    d_.lifecycle.spawn([this, directory, name = std::string(place.name), timeout] {
+      expire(directory, {name}, timeout);
+      d_.stale_names.remove(directory);
+    });
+  }
+  for (const Place& place : {from, to}) {
+    if (const FamilyState* fam = d_.cache.find_family(place.parent.family()))
+      wait_for_attributes(*fam);
+    d_.kernel.invalidate_attributes(place.parent);
+  }
+  return timeout;
+}
+
 // An expiry needs the kernel's lock on the directory. A request that holds that lock may wait for
 // the node that waits for this release. Then the release goes ahead, and the expiry follows it.
 bool CachedReplies::expire_or_defer(Family directory, std::vector<std::string> names,
@@ -124,20 +153,18 @@ bool CachedReplies::expire_or_defer(Family directory, std::vector<std::string> n
   };
   const auto expiry = std::make_shared<Expiry>();
   const Nanos patience = kExpiryPatience + kExpiryPatiencePerName * std::ssize(names);
-  auto expire = [this, expiry, directory, names = std::move(names), timeout]() mutable {
-    bool expired = true;
-    for (; expired && !names.empty(); names = d_.stale_names.take_moved(directory))
-      expired = d_.kernel.expire_names(Ino(directory, 0), std::move(names), timeout);
-    if (!expired) rt::sleep_until(timeout);
+  auto task = [this, expiry, directory, names = std::move(names), timeout]() mutable {
+    const bool expired = expire(directory, std::move(names), timeout);
     if (expiry->deferred) d_.stale_names.remove(directory);
     expiry->expired.set(expired);
   };
   if (d_.lifecycle.stopping() || !d_.kernel.can_expire_names())
-    expire();
+    task();
   else
-    d_.lifecycle.spawn(std::move(expire));
-  while (!expiry->expired.wait_until(rt::now() + patience)) {
-    if (!d_.locks.awaited(directory)) continue;
+    d_.lifecycle.spawn(std::move(task));
+  const auto is_blocked = [&] { return d_.cache.forwarding().is_changing(directory); };
+  while (!expiry->expired.wait_until(rt::now() + (is_blocked() ? Nanos{0} : patience))) {
+    if (!d_.locks.awaited(directory) && !is_blocked()) continue;
     expiry->deferred = true;
     d_.stale_names.add(directory, timeout);
     return false;

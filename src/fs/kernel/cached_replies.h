@@ -52,6 +52,10 @@ class CachedReplies {
   // Blocks until the kernel resolves no name of the directory from its cache, or until the
   // directory is in StaleNames. The caller must invalidate its attributes once during the release.
   void expire_names(FamilyState& fam);
+  // For a RENAME, whose caller has the kernel's locks on its directories. Lists them in
+  // StaleNames until its two names have expired after it. Returns until when that covers a name.
+  // Blocks briefly.
+  Time expire_after_rename(Place from, Place to);
   // Both block until the kernel has processed the family's recent replies with cacheable
   // attributes. An earlier invalidation would find nothing, and the attributes would be cached
   // after it.
@@ -66,6 +70,7 @@ class CachedReplies {
  private:
   static void mark(ReplyMarks& marks, const DirEntry& entry, Time until);
   Time note_timeout(ReplyMarks& marks, Nanos timeout);  // returns its end
+  bool expire(Family directory, std::vector<std::string> names, Time timeout);
   // False if the names have timed out instead, or may still be cached.
   bool expire_or_defer(Family directory, std::vector<std::string> names, Time timeout);
   void revoke_late_reply(Time since, std::span<const Ino> inodes);

@@ -64,8 +64,7 @@ Entry KernelCoherence::reply_created(FamilyState& dir, const DirEntry* entry, co
 }
 
 OpenReply KernelCoherence::reply_opendir(FamilyState& dir, Handle handle) {
-  const bool cache = !k_.d.cache.is_releasing(dir.family) &&
-                     !k_.d.cache.forwarding().is_served(dir.family) &&
+  const bool cache = !k_.d.cache.is_releasing(dir.family) && !k_.d.opens.is_direct(handle) &&
                      k_.d.opens.info(dir.dir()->ino)->handles == 1;
   const bool sorted = dir.names.complete() && !k_.d.cache.is_paged(dir);
   if (cache && !sorted) KernelCopies::begin_paged_listing(dir);
@@ -91,9 +90,19 @@ void KernelCoherence::asked_by(std::int32_t thread) {
 
 void KernelCoherence::reply_sent(RequestContext& request) { k_.cached.reply_sent(request); }
 
+// A call that checks the directory on which it acts has found its name already. It may hold the
+// kernel's lock that the expiry needs.
+bool KernelCoherence::could_reach_stale_names(Ino directory) const {
+  const RequestContext* context = RequestContext::current();
+  return k_.stale_names.contains(directory.family()) &&
+         !(context && k_.d.kernel.checks_target_directory(context->thread()));
+}
+
 bool KernelCoherence::wait_for_stale_names(Ino directory) {
-  if (!k_.stale_names.contains(directory.family())) return false;
-  k_.stale_names.wait(directory.family());
+  constexpr Nanos kFallAsleep = 500us;  // a running thread has no readable stack
+  if (!could_reach_stale_names(directory)) return false;
+  rt::sleep_for(kFallAsleep);
+  if (could_reach_stale_names(directory)) k_.stale_names.wait(directory.family());
   return true;
 }
 
@@ -339,6 +348,55 @@ void KernelCoherence::note_released(FamilyState& fam, const LockRelease& release
   k_.gate.end(fam);
 }
 
+// --- Forwarded operations, on the sender
+
+bool KernelCoherence::accept_forwarded(const Attr& attributes, Time asked_at) {
+  if (attributes.ino.is_directory()) return !could_reach_stale_names(attributes.ino);
+  return k_.sizes.refresh(attributes, asked_at);
+}
+
+bool KernelCoherence::only_checks_permissions() const {
+  const RequestContext* context = RequestContext::current();
+  return context && k_.d.kernel.only_checks_permissions(context->thread());
+}
+
+void KernelCoherence::note_forwarded_acl(Ino ino) { k_.copies.note_unlocked_acl(ino); }
+
+void KernelCoherence::note_forwarded_open(Ino file, std::optional<std::uint64_t> size) {
+  k_.sizes.note_opened(file, size);
+}
+
+void KernelCoherence::note_forwarded_size(const Attr& file) {
+  if (!file.ino.is_directory()) k_.sizes.note_told(file.ino, file.size);
+}
+
+void KernelCoherence::break_leases(Ino file, bool writes) {
+  if (k_.d.opens.open_by_user(file)) k_.d.kernel.break_leases(file, writes);
+}
+
+void KernelCoherence::retain_unlocked(std::vector<Ino> files) {
+  k_.retainer.protect_unlocked(std::move(files));
+}
+
+// --- On the node that executes them
+
+void KernelCoherence::before_forwarded_read(const InodeState& file, std::uint64_t offset,
+                                            std::uint64_t length) {
+  if (length > 0 && k_.d.opens.may_be_mapped_writable(file.ino) && k_.copies.may_have_pages(file))
+    k_.pages.invalidate_touched(file.ino, offset, length);
+}
+
+bool KernelCoherence::may_cache_names(const FamilyState& dir) {
+  return rt::now() < CachedReplies::names_until(dir);
+}
+
+// The kernel keeps its entry of the file, which must not count as a use.
+void KernelCoherence::before_forwarded_removal(Ino file) { k_.references.note_unlocked(file); }
+
+void KernelCoherence::after_forwarded_chmod(InodeState& directory) {
+  k_.copies.invalidate_acl(directory);
+}
+
 // --- The mount
 
 void KernelCoherence::run_retainer() { k_.retainer.run(); }
@@ -378,6 +436,10 @@ void KernelCoherence::inherit(const Legacy& legacy) {
 void KernelCoherence::inherit_retained(Ino file, Handle handle) { k_.retainer.adopt(file, handle); }
 
 void KernelCoherence::inherit_pages(Ino file) { k_.copies.note_inherited(file); }
+
+void KernelCoherence::invalidate_inherited(Family family) {
+  k_.inherited.invalidate_family(family, /*files=*/true);
+}
 
 void KernelCoherence::invalidate_inherited_pages() {
   k_.inherited.invalidate_pages(k_.copies.inherited());

@@ -70,8 +70,10 @@ class KernelCoherence {
   // Precedes the request of a thread, and follows its reply.
   void asked_by(std::int32_t thread);
   void reply_sent(RequestContext& request);
-  // Blocks while the directory's attributes must not be answered. False if it did not have to.
+  // Blocks while the directory's attributes must not be answered to the current request. False if
+  // it did not have to.
   bool wait_for_stale_names(Ino directory);
+  bool could_reach_stale_names(Ino directory) const;
 
   // Changes that the kernel does not expect.
   void attributes_changed(Ino ino);
@@ -139,11 +141,10 @@ class KernelCoherence {
   void note_released(FamilyState& fam, const LockRelease& release);
 
   // Forwarded operations, on the sender. Their replies have no timeouts.
-  bool has_stale_names(Family directory) const;
-
   // Precedes the reply to a GETATTR that was sent at `asked_at`, and may block. False: the kernel's
   // size may be wrong, and the caller asks again.
   bool accept_forwarded(const Attr& attributes, Time asked_at);
+  bool only_checks_permissions() const;  // the thread that has sent the current request
   void note_forwarded_acl(Ino ino);
   // `size` is the kernel's, if that is known.
   void note_forwarded_open(Ino file, std::optional<std::uint64_t> size);
@@ -154,6 +155,7 @@ class KernelCoherence {
   // On the node that executes them. The first may block, under the caller's pin.
   void before_forwarded_read(const InodeState& file, std::uint64_t offset, std::uint64_t length);
   void before_forwarded_removal(Ino file);
+  void after_forwarded_chmod(InodeState& directory);  // which changes its ACL too
   static bool may_cache_names(const FamilyState& dir);
 
   // The life of the mount. Both run_ members are background fibers.
@@ -169,7 +171,8 @@ class KernelCoherence {
   void inherit(const Legacy& legacy);
   void inherit_retained(Ino file, Handle handle);
   void inherit_pages(Ino file);
-  void invalidate_inherited_pages();  // blocks
+  void invalidate_inherited(Family family);  // as a release does; blocks
+  void invalidate_inherited_pages();         // blocks
 
  private:
   KernelParts& k_;
@@ -181,12 +184,13 @@ class KernelCoherence {
 
 class KernelCoherence::Getattr {
  public:
-  Getattr(KernelCoherence& kernel, Ino ino) : k_(kernel.k_), ino_(ino) {}
+  Getattr(KernelCoherence& kernel, Ino ino) : kernel_(kernel), k_(kernel.k_), ino_(ino) {}
   Result<void> admit() const;  // before the body
   Result<AttrReply> reply(const InodeRef& inode);
   void wait();
 
  private:
+  KernelCoherence& kernel_;
   KernelParts& k_;
   const Ino ino_;
   InodeRef resized_;                                         // the kernel must learn its size first
@@ -242,6 +246,7 @@ class KernelCoherence::Rename {
   const FoundNames::Found found_;
   const std::vector<Ino> stand_ins_;
   std::optional<Family> stale_;
+  Time followed_until_{};  // the names that time out by then are expired after the request
 };
 
 // Orders a READ with overlapping requests and with lock releases. Whenever a member returns false,

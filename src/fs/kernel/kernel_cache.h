@@ -67,6 +67,10 @@ class KernelCache {
   virtual std::optional<LookupStep> lookup_step(std::int32_t pid) const = 0;
   // True only if this waiting thread is in a call that keeps no reference to the inode, like stat.
   virtual bool only_inspects(std::int32_t /*pid*/) const { return false; }
+  // True only if this waiting thread has asked for attributes in order to check its permissions.
+  virtual bool only_checks_permissions(std::int32_t /*pid*/) const { return false; }
+  // The same, if the directory is the one on which its call acts, and not one on the way there.
+  virtual bool checks_target_directory(std::int32_t /*pid*/) const { return false; }
   // A descriptor that was opened for direct I/O can still be mapped shared.
   virtual bool maps_direct() const = 0;
 };

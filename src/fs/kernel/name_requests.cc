@@ -8,7 +8,7 @@
 namespace etcfs::fs {
 
 Result<void> KernelCoherence::Getattr::admit() const {
-  if (ino_.is_directory() && k_.stale_names.contains(ino_.family())) return Reason::kWouldBlock;
+  if (ino_.is_directory() && kernel_.could_reach_stale_names(ino_)) return Reason::kWouldBlock;
   return {};
 }
 
@@ -19,7 +19,7 @@ Result<AttrReply> KernelCoherence::Getattr::reply(const InodeRef& inode) {
 }
 
 void KernelCoherence::Getattr::wait() {
-  if (!resized_) return k_.stale_names.wait(ino_.family());
+  if (!resized_) return (void)kernel_.wait_for_stale_names(ino_);
   kept_ = k_.d.locks.reserve({{ino_.family()}});
   if (k_.sizes.refresh(std::exchange(resized_, nullptr))) kept_.reset();
 }
@@ -72,6 +72,13 @@ Entry KernelCoherence::Lookup::reply_unlocked(FamilyState& dir, const DirEntry& 
   return finish(reply);
 }
 
+Entry KernelCoherence::Lookup::reply_forwarded(const Attr& attributes) {
+  const InodeRef locked = k_.d.cache.find_locked(attributes.ino);
+  if (!attributes.ino.is_directory() && !(locked && locked->size() == attributes.size))
+    k_.sizes.note_told(attributes.ino, attributes.size);
+  return finish({attributes.ino, attributes});
+}
+
 Entry KernelCoherence::Lookup::finish(Entry reply) {
   // The kernel fails with ESTALE if it cannot move its entry of a directory at once. It never can
   // within a rename between two directories, or while another thread is in one.
@@ -114,6 +121,7 @@ KernelCoherence::Rename::Rename(KernelCoherence& kernel, std::int32_t thread,
 
 Result<void> KernelCoherence::Rename::admit() {
   const Place &from = request_.from, &to = request_.to;
+  if (rt::now() < followed_until_ && k_.stale_names.latest_timeout() <= followed_until_) return {};
   for (const Family directory : {from.parent.family(), to.parent.family()})
     if (k_.stale_names.contains(directory)) stale_ = directory;
   if (stale_ && from.parent == to.parent && k_.stale_names.note_moved_to(*stale_, from.name) &&
@@ -143,7 +151,12 @@ void KernelCoherence::Rename::finish() {
 
 bool KernelCoherence::Rename::wait() {
   if (!stale_) return false;
-  k_.stale_names.wait(*std::exchange(stale_, std::nullopt));
+  const Family directory = *std::exchange(stale_, std::nullopt);
+  if (k_.d.kernel.can_expire_names() && !k_.d.lifecycle.stopping() &&
+      rt::now() < k_.stale_names.latest_timeout())
+    followed_until_ = k_.cached.expire_after_rename(request_.from, request_.to);
+  else
+    k_.stale_names.wait(directory);
   return true;
 }
 

@@ -28,7 +28,7 @@ struct KernelParts {
     FileIo& io;
     Lifecycle& lifecycle;
     LeaseMonitor& lease;
-    const ContentionHints& hints;
+    const cluster::Sharing& sharing;
     MetadataCache& cache;
     const RecordReader& reader;
     OpenFileTable& opens;
@@ -50,13 +50,13 @@ struct KernelParts {
   KernelCopies copies{{d.kernel, d.memory, d.lifecycle, d.lease, d.cache, pending, pages, sizes}};
   CachedReplies cached{
       {d.locks, d.kernel, found_names, stale_names, unconfirmed, d.lifecycle, d.cache}};
-  ReplyBuilder replies{{d.membership, d.locks, d.kernel, stale_names, cached, d.hints, d.io,
+  ReplyBuilder replies{{d.membership, d.locks, d.kernel, stale_names, cached, d.sharing, d.io,
                         d.cache, d.options.name_timeout}};
   InheritedCopies inherited{{d.keys, d.kernel, retainer, d.lifecycle, d.reader, d.cache, d.opens,
                              pages, copies, d.options.name_timeout, d.options.generation,
                              d.options.copies_last}};
   RefusedPages refused{{d.stream, d.losses, d.io, d.lifecycle, d.opens, pages}};
-  SharedFiles shared{d.opens, d.options.direct_rdwr};
+  SharedFiles shared{d.opens, d.sharing.tuning(), d.options.direct_rdwr};
   SplitAppends split_appends{{d.lifecycle, d.cache}};
   ReleaseGate gate{{d.stream, d.locks, d.kernel, d.cache, d.opens, pending, pages, copies, cached,
                     retainer, shared}};

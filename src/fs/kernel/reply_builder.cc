@@ -25,11 +25,7 @@ void ReplyBuilder::note_cached(InodeState& inode) {
 AttrReply ReplyBuilder::reply_of(InodeState& inode, Nanos timeout) {
   if (timeout.count()) note_cached(inode);
   AttrReply reply{attributes_of(inode, d_.io), timeout};
-  if (inode.is_dir()) {
-    const ForwardedChanges::Times times = d_.cache.visible_times(inode);
-    reply.attr.mtime = times.mtime;
-    reply.attr.ctime = times.ctime;
-  }
+  if (inode.is_dir()) d_.cache.hide_uncommitted(inode, reply.attr);
   return reply;
 }
 
@@ -84,7 +80,7 @@ Nanos ReplyBuilder::attr_timeout(const FamilyState& fam) const {
   if (!d_.locks.contended(fam.family)) return revocable_timeout(fam);
   // A steady process confirms the reply with its next request, so the release need not wait.
   const RequestContext* request = RequestContext::current();
-  const bool confirmed_soon = request && request->thread() != 0 && d_.hints.is_steady(fam.family);
+  const bool confirmed_soon = request && request->thread() != 0 && d_.sharing.is_steady(fam.family);
   return confirmed_soon ? revocable_timeout(fam) : Nanos{0};
 }
 

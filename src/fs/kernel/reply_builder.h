@@ -6,7 +6,7 @@
 
 #include "cluster/lock_service.h"
 #include "cluster/membership.h"
-#include "fs/cache/contention_hints.h"
+#include "cluster/sharing/sharing.h"
 #include "fs/cache/metadata_cache.h"
 #include "fs/file/file_io.h"
 #include "fs/kernel/cached_replies.h"
@@ -23,7 +23,7 @@ class ReplyBuilder {
     const KernelCache& kernel;
     const StaleNames& stale_names;
     CachedReplies& cached;
-    const ContentionHints& hints;
+    const cluster::Sharing& sharing;
     FileIo& io;
     MetadataCache& cache;
     Nanos max_name_timeout;

@@ -13,13 +13,14 @@ namespace etcfs::fs {
 
 class SharedFiles {
  public:
-  SharedFiles(const OpenFileTable& opens, bool all) : opens_(opens), all_(all) {}
+  SharedFiles(const OpenFileTable& opens, const cluster::SharingTuning& tuning, bool all)
+      : opens_(opens), tuning_(tuning), all_(all) {}
 
   // Precedes the close of a program's descriptor.
   void note_closing(InodeState& file) {
     if (const auto shared = files_.find(file.ino); shared != files_.end())
       shared->second.opened_mappable |= opens_.may_be_mapped_writable(file.ino);
-    const bool written = opens_.info(file.ino)->written + kRecent > rt::now();
+    const bool written = opens_.info(file.ino)->written + tuning_.recent > rt::now();
     file.kernel.closed_unwritten_ = written ? Time{} : rt::now();
   }
   // A file that is open for writing is no evidence: a stat may have lowered its lock, and a reader
@@ -28,12 +29,12 @@ class SharedFiles {
     const Time now = rt::now();
     const OpenInfo* open = opens_.info(file.ino);
     const bool read = open && open->user_handles > 0
-                          ? open->writers == 0 && open->written + kRecent <= now
+                          ? open->writers == 0 && open->written + tuning_.recent <= now
                           : file.kernel.closed_unwritten_ != Time{} &&
-                                file.kernel.closed_unwritten_ + kRecent > now;
+                                file.kernel.closed_unwritten_ + tuning_.recent > now;
     if (!read) return;
     sweep(files_, sweep_at_, [now](const auto& shared) { return shared.second.until <= now; });
-    files_[file.ino] = {.until = now + kLifetime};
+    files_[file.ino] = {.until = now + tuning_.file_memory};
   }
   void note_written(Ino file) { files_.erase(file); }
 
@@ -50,13 +51,13 @@ class SharedFiles {
   }
 
  private:
-  static constexpr Nanos kRecent = 1s, kLifetime = 10s;
   struct Shared {
     Time until{};
     bool opened_mappable = false;  // since the lock was last lowered
   };
 
   const OpenFileTable& opens_;
+  const cluster::SharingTuning& tuning_;
   const bool all_;  // FsOptions::direct_rdwr
   std::unordered_map<Ino, Shared> files_;
   std::size_t sweep_at_ = kLeastSweep;

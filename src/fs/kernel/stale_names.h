@@ -3,8 +3,8 @@
 //
 // Every path walk checks a directory's permissions before it uses a cached name. While a directory
 // is listed here, the kernel has none of its attributes and its GETATTRs wait, so no walk gets that
-// far. A RENAME makes the kernel move a stale name, so the expiry must follow it or the RENAME
-// waits.
+// far. A RENAME makes the kernel move a stale name, so the expiry must follow it, or else the
+// RENAME waits.
 #pragma once
 
 #include <algorithm>
@@ -56,6 +56,7 @@ class StaleNames {
     journal(until);
   }
 
+  Time latest_timeout() const { return journaled_; }
   bool contains(Family directory) const {
     return directories_.contains(directory) || (all_until_ != Time{} && rt::now() < all_until_);
   }

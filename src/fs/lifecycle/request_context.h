@@ -62,11 +62,6 @@ class RequestContext {
     attributes_.clear();
   }
 
-  // Not null while the request has had no effect and could still be forwarded. A wait for a lock
-  // then sets this flag and fails if another node begins to serve the family.
-  bool* dismissed() const { return dismissed_; }
-  void set_dismissed(bool* flag) { dismissed_ = flag; }
-
   // The reply reports a pending error of this handle.
   void note_reported_error(Handle handle) { reported_.push_back(handle); }
   std::vector<Handle> take_reported_errors() { return std::exchange(reported_, {}); }
@@ -78,7 +73,6 @@ class RequestContext {
   void* const outer_;
   std::int32_t thread_ = 0, caller_ = 0;
   ProcessRef author_;
-  bool* dismissed_ = nullptr;
   std::optional<Time> first_timeout_;
   boost::container::small_vector<Ino, kInlineInodes> attributes_;
   std::vector<Handle> reported_;

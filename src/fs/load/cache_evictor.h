@@ -8,7 +8,6 @@
 #include <vector>
 
 #include "cluster/lock_service.h"
-#include "fs/cache/contention_hints.h"
 #include "fs/cache/metadata_cache.h"
 #include "fs/kernel/coherence.h"
 #include "fs/lifecycle/lifecycle.h"
@@ -23,7 +22,6 @@ class CacheEvictor {
     KernelCoherence& kernel;
     cluster::LockService& locks;
     Lifecycle& lifecycle;
-    ContentionHints& hints;
     MetadataCache& cache;
     RetainedDirectories& retained;
     const MetadataLoader& loader;
@@ -45,7 +43,6 @@ class CacheEvictor {
 inline void CacheEvictor::run() {
   while (!d_.lifecycle.stopping()) {
     d_.lifecycle.wait_for_wakeup(200ms);
-    d_.hints.expire();
     d_.retained.expire();
     while (d_.retained.free_some()) rt::yield_to_all();
     if (!d_.lifecycle.stopping()) d_.trimmer.limit_names();

@@ -94,7 +94,7 @@ void MetadataLoader::unload(FamilyState& fam, const LockRelease& release) {
   const Family f = fam.family;
   if (release.keep.names == LockMode::kNone) {
     if (const InodeRef& dir = fam.dir()) {
-      d_.hints.note_released(f, fam.allocates_here() ? fam.numbers.next() : kMaxIndex);
+      d_.sharing.note_directory_released(f, fam.allocates_here() ? fam.numbers.next() : kMaxIndex);
       d_.removed.note_unlocked(dir->ino, dir->rec());
       // The directory's next holder may allocate in a separate allocation family too.
       FamilyState* home = d_.cache.find_family(dir->rec().birth_family);
@@ -216,7 +216,7 @@ Result<void> MetadataLoader::load_complete(Family f, bool small_only) {
 void MetadataLoader::take_directory(FamilyState& fam, FamilyContents& contents) {
   const Ino directory(fam.family, 0);
   fam.names.begin_tenure(contents.at, std::move(contents.note.history));
-  d_.hints.note_granted(fam.family);
+  d_.sharing.note_directory_granted(fam.family);
   d_.removed.note_locked(directory, fam.dir() || d_.damage.affects(directory));
   const std::uint32_t reserved = contents.note.first_reserved;
   if (reserved != 0 && fam.allocates_here()) fam.numbers.use_reserved(reserved);

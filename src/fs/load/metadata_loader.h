@@ -14,7 +14,7 @@
 
 #include "block/space.h"
 #include "cluster/lock_service.h"
-#include "fs/cache/contention_hints.h"
+#include "cluster/sharing/sharing.h"
 #include "fs/cache/metadata_cache.h"
 #include "fs/cache/removed_inodes.h"
 #include "fs/damage/damage.h"
@@ -38,7 +38,7 @@ class MetadataLoader {
     block::Space& space;
     const RecordReader& reader;
     RemovedInodes& removed;
-    ContentionHints& hints;
+    cluster::Sharing& sharing;
     MetadataCache& cache;
     Damage& damage;
     OpenReferences& open_refs;

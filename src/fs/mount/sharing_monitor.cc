@@ -17,6 +17,10 @@ constexpr std::int64_t kConflictSeconds = 86'400;  // for which doctor shows one
 }  // namespace
 
 void SharingMonitor::start() {
+  d_.decisions.on_change = [this] {
+    changed_ = true;
+    wake();
+  };
   for (const auto& [handle, file] : d_.opens.handles())
     if (file.directory || !file.lock_owners.empty()) watch(file.ino);
 }
@@ -24,19 +28,24 @@ void SharingMonitor::start() {
 void SharingMonitor::watch(Ino ino) {
   if (!ino.is_directory() && !d_.opens.may_be_mapped_writable(ino)) return;
   if (watched_.insert(ino).second || ino.is_directory()) changed_ = true;
+  wake();
+}
+
+void SharingMonitor::wake() {
   if (!d_.lifecycle.closed() && !std::exchange(running_, true))
     d_.lifecycle.spawn([this] { run(); });
 }
 
 void SharingMonitor::run() {
   Time sampled = rt::now() - kMaxSamplePause;
-  while ((!watched_.empty() || published_) && d_.lifecycle.sleep_for(kSampleDelay)) {
+  while ((!watched_.empty() || published_ || changed_) && d_.lifecycle.sleep_for(kSampleDelay)) {
     if (rt::now() < sampled + (changed_ ? kMinSamplePause : kMaxSamplePause)) continue;
     changed_ = false;
     const Time began = rt::now();
     const Uses uses = sample();
     const Nanos cost = rt::now() - began;  // the kernel stalls all lock calls for a sample
-    if (!uses.empty() || published_) (void)compare(uses);  // the next sample tries again
+    if (!uses.empty() || published_ || !d_.decisions.all().empty())
+      (void)compare(uses);  // the next sample tries again
     sampled = rt::now() + std::min<Nanos>(50 * cost, 60s);
   }
   running_ = false;
@@ -96,10 +105,12 @@ void SharingMonitor::report(Ino ino, const NodeName& other) {
 }
 
 Result<void> SharingMonitor::publish(const Uses& uses, const meta::KeyValue& stored) {
-  meta::SharingRecord record{.epoch = d_.guard.epoch(), .conflicts = history_};
+  meta::SharingRecord record{
+      .epoch = d_.guard.epoch(), .conflicts = history_, .decisions = d_.decisions.all()};
   for (const auto& [ino, exclusive] : uses)
     if (exclusive && record.exclusive.size() < kMaxPublishedUses) record.exclusive.insert(ino);
-  const bool empty = record.exclusive.empty() && record.conflicts.empty();
+  const bool empty =
+      record.exclusive.empty() && record.conflicts.empty() && record.decisions.empty();
   const std::string value = empty ? "" : meta::encode_sharing(record);
   published_ = !empty || !stored.value.empty();
   if (value == stored.value || d_.membership.lease() == 0) return {};

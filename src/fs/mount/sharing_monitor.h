@@ -1,7 +1,7 @@
 // SharingMonitor: warns when two nodes rely on something that FUSE cannot provide across hosts: a
 // lock on a directory, or a mapped file as shared memory. It samples in a fiber that runs only
-// while a candidate is open (docs/architecture/advisory-locks.md#warnings). No public member
-// blocks.
+// while a candidate is open (docs/architecture/advisory-locks.md#warnings). Its record in etcd
+// also has the node's decisions on how to share directories. No public member blocks.
 #pragma once
 
 #include <map>
@@ -9,6 +9,7 @@
 
 #include "fs/damage/damage.h"
 #include "fs/data/shared_memory.h"
+#include "fs/forward/decisions.h"
 #include "fs/kernel/coherence.h"
 #include "fs/store/guarded_writer.h"
 #include "meta/schema/sharing.h"
@@ -28,6 +29,7 @@ class SharingMonitor {
     const OpenFileTable& opens;
     const SharedMemory& shared_memory;
     Damage& damage;
+    forward::Decisions& decisions;
   };
   explicit SharingMonitor(const Deps& deps) : d_(deps) {}
 
@@ -38,6 +40,7 @@ class SharingMonitor {
  private:
   using Uses = std::map<Ino, bool>;  // true: exclusive
 
+  void wake();
   void run();
   Uses sample();
   Result<void> compare(const Uses& uses);

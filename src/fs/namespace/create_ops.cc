@@ -15,13 +15,13 @@ Result<Entry> CreateOps::mknod(const Caller& caller, Ino parent, std::string_vie
   if (!S_ISREG(mode) && !S_ISFIFO(mode) && !S_ISSOCK(mode) && !S_ISCHR(mode) && !S_ISBLK(mode))
     return Reason::kInvalid;
   if (!S_ISCHR(mode) && !S_ISBLK(mode)) rdev = 0;
-  return create_entry(caller, parent, name, {.mode = mode, .rdev = rdev});
+  return add_name(caller, {.place = {parent, name}, .inode = {.mode = mode, .rdev = rdev}});
 }
 
 Result<Entry> CreateOps::mkdir(const Caller& caller, Ino parent, std::string_view name,
                                std::uint32_t mode) {
   ETCFS_CHECK(check_name(name));
-  return create_entry(caller, parent, name, {.mode = (mode & 07777) | S_IFDIR});
+  return add_name(caller, {.place = {parent, name}, .inode = {.mode = (mode & 07777) | S_IFDIR}});
 }
 
 Result<Entry> CreateOps::symlink(const Caller& caller, Ino parent, std::string_view name,
@@ -29,58 +29,83 @@ Result<Entry> CreateOps::symlink(const Caller& caller, Ino parent, std::string_v
   ETCFS_CHECK(check_name(name));
   if (target.empty()) return Reason::kNotFound;
   if (target.size() > 4095) return Reason::kNameTooLong;
-  return create_entry(caller, parent, name, {.mode = S_IFLNK | 0777, .symlink = target});
+  return add_name(caller,
+                  {.place = {parent, name}, .inode = {.mode = S_IFLNK | 0777, .symlink = target}});
 }
 
 Result<Created> CreateOps::create(const Caller& caller, Ino parent, std::string_view name,
                                   std::uint32_t mode, int open_flags) {
   ETCFS_CHECK(check_name(name));
-  forward::ForwardedCall call(d_.forwarding, parent, forward::Use::kChange);
-  return call.run([&] { return call.create(caller, name, mode, open_flags); },
-                  [&] { return create_here(caller, parent, name, mode, open_flags); });
+  const NameChange change{.place = {parent, name}, .inode = {.mode = (mode & 07777) | S_IFREG}};
+  return d_.router.run(
+      Router::of_change(change),
+      [&](Router::Remote& remote) { return remote.create(caller, change, open_flags); },
+      [&] { return create_here(caller, change, open_flags); });
 }
 
-Result<Created> CreateOps::create_here(const Caller& caller, Ino parent, std::string_view name,
-                                       std::uint32_t mode, int open_flags) {
+Result<Created> CreateOps::create_here(const Caller& caller, const NameChange& change,
+                                       int open_flags) {
   for (;;) {
-    auto made = create_and_open(caller, parent, name, mode, open_flags);
+    auto made = create_and_open(caller, change, open_flags);
     if (made || made.error() != Reason::kExists || (open_flags & O_EXCL)) return made;
     // Another node has created the name since the kernel's lookup.
-    made = open_existing(caller, parent, name, open_flags);
+    made = open_existing(caller, change.place.parent, change.place.name, open_flags);
     if (made || made.error() != Reason::kNotFound) return made;
   }
 }
 
+Result<Entry> CreateOps::link(const Caller& caller, Ino ino, Ino new_parent,
+                              std::string_view new_name) {
+  ETCFS_CHECK(check_name(new_name));
+  if (ino.is_directory()) return Reason::kPermission;
+  return add_name(caller,
+                  {.what = NameChange::What::kLink, .place = {new_parent, new_name}, .file = ino});
+}
+
 Result<Created> CreateOps::tmpfile(const Caller& caller, Ino parent, std::uint32_t mode,
                                    int open_flags) {
-  return create_and_open(caller, parent, {}, mode, open_flags | O_TMPFILE);
+  const NameChange change{.place = {parent, {}}, .inode = {.mode = (mode & 07777) | S_IFREG}};
+  return d_.router.run_here(Router::of_change(change), [&] {
+    return create_and_open(caller, change, open_flags | O_TMPFILE);
+  });
 }
 
-Result<Entry> CreateOps::create_entry(const Caller& caller, Ino parent, std::string_view name,
-                                      const NewInode& what) {
+Result<Entry> CreateOps::add_name(const Caller& caller, const NameChange& change) {
+  return d_.router.run(
+      Router::of_change(change),
+      [&](Router::Remote& remote) { return remote.add_name(caller, change); },
+      [&] { return add_name_here(caller, change); });
+}
+
+Result<Entry> CreateOps::add_name_here(const Caller& caller, const NameChange& change) {
+  NameBarrier barrier(d_.barriers);
   Entry entry;
-  ETCFS_TRY(const StepNo step, d_.runner.run(Access::kCreate, [&](Attempt& a) -> Result<StepNo> {
-    ETCFS_TRY(const NamedInode made, d_.body.create(a, caller, {parent, name}, what));
-    d_.reply_cache.record(caller, made.inode->ino);
-    entry = d_.kernel.reply_entry(*made.dir, *made.entry, made.inode);
-    return made.step;
+  ETCFS_TRY(const StepNo step, d_.runner.run(change.access(), [&](Attempt& a) -> Result<StepNo> {
+    a.allow_rerouting();
+    ETCFS_TRY(const ChangedNames changed, d_.body.apply(a, caller, change, barrier));
+    const NamedInode& named = changed.named;
+    d_.reply_cache.record(caller, named.inode->ino);
+    entry = d_.kernel.reply_entry(*named.dir, *named.entry, named.inode);
+    return changed.step;
   }));
-  return d_.runner.finish(parent, step, entry);
+  return d_.runner.finish(change.place.parent, step, entry);
 }
 
-Result<Created> CreateOps::create_and_open(const Caller& caller, Ino parent, std::string_view name,
-                                           std::uint32_t mode, int open_flags) {
+Result<Created> CreateOps::create_and_open(const Caller& caller, const NameChange& change,
+                                           int open_flags) {
+  NameBarrier barrier(d_.barriers);
   OpenReply open;
   Entry reply;
-  const NewInode what{.mode = (mode & 07777) | S_IFREG};
-  ETCFS_TRY(const StepNo step, d_.runner.run(Access::kCreate, [&](Attempt& a) -> Result<StepNo> {
-    ETCFS_TRY(const NamedInode made, d_.body.create(a, caller, {parent, name}, what));
+  ETCFS_TRY(const StepNo step, d_.runner.run(change.access(), [&](Attempt& a) -> Result<StepNo> {
+    if (!change.place.name.empty()) a.allow_rerouting();
+    ETCFS_TRY(const ChangedNames changed, d_.body.apply(a, caller, change, barrier));
+    const NamedInode& made = changed.named;
     open = d_.opener.open(made.inode->ino, open_flags, false);
     d_.reply_cache.record(caller, made.inode->ino, open.handle);
     reply = d_.kernel.reply_created(*made.dir, made.entry, made.inode, open.handle);
-    return made.step;
+    return changed.step;
   }));
-  const auto entry = d_.runner.finish(parent, step, reply);
+  const auto entry = d_.runner.finish(change.place.parent, step, reply);
   if (entry) return Created{*entry, open};
   if (entry.error() != Reason::kFenced) (void)d_.opener.close(open.handle);
   return entry.error();

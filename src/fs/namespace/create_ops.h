@@ -1,13 +1,13 @@
-// CreateOps: the operations that create an inode.
+// CreateOps: the operations that add a name to a directory.
 #pragma once
 
 #include <cstdint>
 #include <string_view>
 
-#include "fs/bodies/entry_body.h"
+#include "fs/bodies/name_body.h"
 #include "fs/data/handle_ops.h"
-#include "fs/forward/forwarded_call.h"
 #include "fs/kernel/coherence.h"
+#include "fs/routing/router.h"
 
 namespace etcfs::fs {
 
@@ -15,12 +15,13 @@ class CreateOps {
  public:
   struct Deps {
     KernelCoherence& kernel;
-    EntryBody& body;
+    NameBody& body;
+    const NameBarrier::Deps& barriers;
     ReplyCache& reply_cache;
     OperationRunner& runner;
     FileOpener& opener;
     HandleOps& handle_ops;
-    const forward::ForwardedCall::Deps& forwarding;
+    Router& router;
   };
   explicit CreateOps(const Deps& deps) : d_(deps) {}
 
@@ -31,15 +32,14 @@ class CreateOps {
                         std::string_view target);
   Result<Created> create(const Caller& caller, Ino parent, std::string_view name,
                          std::uint32_t mode, int open_flags);
+  Result<Entry> link(const Caller& caller, Ino ino, Ino new_parent, std::string_view new_name);
   Result<Created> tmpfile(const Caller& caller, Ino parent, std::uint32_t mode, int open_flags);
 
  private:
-  Result<Created> create_here(const Caller& caller, Ino parent, std::string_view name,
-                              std::uint32_t mode, int open_flags);
-  Result<Entry> create_entry(const Caller& caller, Ino parent, std::string_view name,
-                             const NewInode& what);
-  Result<Created> create_and_open(const Caller& caller, Ino parent, std::string_view name,
-                                  std::uint32_t mode, int open_flags);
+  Result<Entry> add_name(const Caller& caller, const NameChange& change);
+  Result<Entry> add_name_here(const Caller& caller, const NameChange& change);
+  Result<Created> create_here(const Caller& caller, const NameChange& change, int open_flags);
+  Result<Created> create_and_open(const Caller& caller, const NameChange& change, int open_flags);
   Result<Created> open_existing(const Caller& caller, Ino parent, std::string_view name,
                                 int open_flags);
 

@@ -1,14 +1,13 @@
-// LinkOps: adds, removes and moves the directory entries of existing inodes.
+// LinkOps: removes and moves directory entries.
 #pragma once
 
 #include <string_view>
 
-#include "fs/bodies/entry_body.h"
-#include "fs/bodies/rename_body.h"
-#include "fs/forward/forwarded_call.h"
+#include "fs/bodies/name_body.h"
 #include "fs/kernel/coherence.h"
 #include "fs/request/operation_runner.h"
 #include "fs/request/reply_cache.h"
+#include "fs/routing/router.h"
 
 namespace etcfs::fs {
 
@@ -16,26 +15,24 @@ class LinkOps {
  public:
   struct Deps {
     KernelCoherence& kernel;
-    EntryBody& body;
-    RenameBody& renames;
+    NameBody& body;
     ReplyCache& reply_cache;
     OperationRunner& runner;
     const NameBarrier::Deps& barriers;
-    const forward::ForwardedCall::Deps& forwarding;
+    Router& router;
   };
   explicit LinkOps(const Deps& deps) : d_(deps) {}
 
-  Result<Entry> link(const Caller& caller, Ino ino, Ino new_parent, std::string_view new_name);
   Result<void> unlink(const Caller& caller, Ino parent, std::string_view name);
   Result<void> rmdir(const Caller& caller, Ino parent, std::string_view name);
   Result<void> rename(const Caller& caller, const RenameRequest& asked);
 
  private:
-  Result<void> rename_here(const Caller& caller, KernelCoherence::Rename& request,
-                           const RenameRequest& asked);
-  Result<void> unlink_here(const Caller& caller, Ino parent, std::string_view name);
-  using Removal = Result<StepNo> (EntryBody::*)(Attempt&, const Identity&, Place);
-  Result<void> remove(Removal removal, const Caller& caller, Place place);
+  // `rename` is null unless the change is one.
+  Result<void> change(const Caller& caller, const NameChange& change,
+                      KernelCoherence::Rename* rename);
+  Result<void> change_here(const Caller& caller, const NameChange& change,
+                           KernelCoherence::Rename* rename);
 
   const Deps d_;
 };

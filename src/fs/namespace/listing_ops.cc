@@ -4,43 +4,46 @@
 #include "fs/namespace/paged_listing.h"
 
 namespace etcfs::fs {
-namespace {
-
-bool fill_dots(const InodeState& dir, ListingPosition at, const DirFiller& fill) {
-  while (at.cookie < ListingPosition::kAfterDots) {
-    const bool self = at.cookie++ == 0;
-    if (!fill({.name = self ? "." : "..",
-               .ino = self ? dir.ino : dir.rec().parent,
-               .type = FileType::kDirectory,
-               .next_offset = at.encode()}))
-      return false;
-  }
-  return true;
-}
-
-}  // namespace
 
 Result<OpenReply> ListingOps::opendir(Ino ino) {
+  return d_.router.run(
+      {ino}, [](Router::Remote& remote) { return remote.opendir(); },
+      [&] { return opendir_here(ino); });
+}
+
+Result<OpenReply> ListingOps::opendir_here(Ino ino) {
   if (ino == kRootIno && d_.mount_point.unreachable())
     return OpenReply{.handle = d_.opener.open(ino, 0, true).handle};
   return d_.runner.run(Access::kRead, [&](Attempt& a) -> Result<OpenReply> {
+    a.allow_rerouting();
     ETCFS_TRY(FamilyState* const dir, d_.body.open(a, ino));
-    const OpenReply opened = d_.opener.open(ino, 0, true);
-    return dir ? d_.kernel.reply_opendir(*dir, opened.handle) : opened;
+    if (!dir) return d_.opener.open(ino, 0, true);
+    // A listing that the kernel may cache needs the lock, which would interrupt a service.
+    const bool direct = d_.router.is_served(ino.family());
+    return d_.kernel.reply_opendir(*dir, d_.opens.open(ino, 0, /*directory=*/true, direct));
   });
 }
 
 Result<void> ListingOps::readdir(Ino ino, std::uint64_t offset, bool plus, const DirFiller& fill) {
+  return d_.router.run(
+      {ino}, [&](Router::Remote& remote) { return remote.readdir(offset, fill); },
+      [&] { return readdir_here(ino, offset, plus, fill); });
+}
+
+Result<void> ListingOps::readdir_here(Ino ino, std::uint64_t offset, bool plus,
+                                      const DirFiller& fill) {
+  const auto take = [&](const DirItem& item, const DirEntry*) { return fill(item); };
   std::optional<PagedListing> paged;
   for (ListingBody::Listing listing{ino, offset, plus};;) {
     const Result<void> done = d_.runner.run(Access::kRead, [&](Attempt& a) -> Result<void> {
+      if (!paged) a.allow_rerouting();
       ETCFS_TRY(FamilyState* const dir, d_.body.load(a, listing));
       if (!dir) return {};
       if (!listing.position.by_name) {
         fill_from(*dir, offset, plus, fill);
         return {};
       }
-      if (!paged && !fill_dots(*dir->dir(), listing.position, fill)) return {};
+      if (!paged && !ListingBody::visit_dots(*dir->dir(), listing.position, take)) return {};
       if (!paged) paged.emplace(d_.anchors, listing.position, fill);
       ETCFS_TRY(const bool ended, paged->run(a, *dir));
       if (ended) {
@@ -56,30 +59,17 @@ Result<void> ListingOps::readdir(Ino ino, std::uint64_t offset, bool plus, const
 
 void ListingOps::fill_from(FamilyState& dir, std::uint64_t offset, bool plus,
                            const DirFiller& fill) {
-  const Directory::Order& order = dir.names.in_order();
-  const ListingPosition from = offset == 0 ? ListingPosition{0, dir.dir()->rec().next_cookie}
-                                           : ListingPosition::decode(offset);
-  const auto after = [&](std::uint64_t cookie) {
-    return ListingPosition{cookie, from.end}.encode();
-  };
-  if (!fill_dots(*dir.dir(), from, fill)) return;
-  for (auto it = order.upper_bound(from.cookie); it != order.end() && it->first < from.end; ++it) {
-    auto& [name, entry] = *it->second;
-    DirItem item{.name = name,
-                 .ino = entry.ino,
-                 .type = static_cast<FileType>(entry.type),
-                 .next_offset = after(it->first)};
+  const auto take = [&](DirItem item, const DirEntry* entry) {
     Entry full;
-    if (plus) {
-      const InodeRef inode = d_.cache.find_locked(entry.ino);
-      if (inode && inode->rec().nlink > 0) {
-        full = d_.kernel.reply_entry(dir, entry, inode);
-        item.entry = &full;
-      }
+    const InodeRef inode = plus && entry ? d_.cache.find_locked(entry->ino) : nullptr;
+    if (inode && inode->rec().nlink > 0 &&
+        !d_.cache.uncommitted().affect(inode->ino, /*truncates=*/false)) {
+      full = d_.kernel.reply_entry(dir, *entry, inode);
+      item.entry = &full;
     }
-    if (!fill(item)) return;
-  }
-  d_.kernel.note_listed_to_end(dir);
+    return fill(item);
+  };
+  if (ListingBody::visit(dir, offset, take)) d_.kernel.note_listed_to_end(dir);
 }
 
 }  // namespace etcfs::fs

@@ -10,6 +10,7 @@
 #include "fs/load/listing_anchors.h"
 #include "fs/request/mount_point.h"
 #include "fs/request/operation_runner.h"
+#include "fs/routing/router.h"
 
 namespace etcfs::fs {
 
@@ -18,11 +19,13 @@ class ListingOps {
   struct Deps {
     KernelCoherence& kernel;
     ListingBody& body;
-    const MetadataCache& cache;
+    MetadataCache& cache;
     OperationRunner& runner;
     MountPoint& mount_point;
     FileOpener& opener;
     ListingAnchors& anchors;
+    OpenFileTable& opens;
+    Router& router;
   };
   explicit ListingOps(const Deps& deps) : d_(deps) {}
 
@@ -30,6 +33,8 @@ class ListingOps {
   Result<void> readdir(Ino ino, std::uint64_t offset, bool plus, const DirFiller& fill);
 
  private:
+  Result<OpenReply> opendir_here(Ino ino);
+  Result<void> readdir_here(Ino ino, std::uint64_t offset, bool plus, const DirFiller& fill);
   // Lists a completely cached directory, with attributes for the inodes that are cached.
   void fill_from(FamilyState& dir, std::uint64_t offset, bool plus, const DirFiller& fill);
 

@@ -5,15 +5,16 @@ namespace etcfs::fs {
 Result<Entry> LookupOps::lookup(const Caller& caller, Ino parent, std::string_view name) {
   if (name.size() > 255) return Reason::kNameTooLong;
   KernelCoherence::Lookup request(d_.kernel, caller.pid, parent, name);
-  forward::ForwardedCall call(d_.forwarding, parent, forward::Use::kRead);
-  return call.run([&] { return call.lookup(request, name); },
-                  [&] { return lookup_here(request, parent, name); });
+  return d_.router.run(
+      {parent}, [&](Router::Remote& remote) { return remote.lookup(request, name); },
+      [&] { return lookup_here(request, parent, name); });
 }
 
 Result<Entry> LookupOps::lookup_here(KernelCoherence::Lookup& request, Ino parent,
                                      std::string_view name) {
   LookupBody::Unlocked unlocked;
   const auto resolve = [&](Attempt& a) -> Result<Entry> {
+    a.allow_rerouting();
     ETCFS_TRY(const LookupBody::Found found, d_.body.find(a, {parent, name}));
     if (!found.entry) return d_.kernel.reply_absent(*found.dir, name);
     ETCFS_TRY(const auto others, request.other_names(found.entry->ino));

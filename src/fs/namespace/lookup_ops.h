@@ -5,9 +5,9 @@
 #include <string_view>
 
 #include "fs/bodies/lookup_body.h"
-#include "fs/forward/forwarded_call.h"
 #include "fs/kernel/coherence.h"
 #include "fs/request/operation_runner.h"
+#include "fs/routing/router.h"
 
 namespace etcfs::fs {
 
@@ -17,7 +17,7 @@ class LookupOps {
     KernelCoherence& kernel;
     LookupBody& body;
     OperationRunner& runner;
-    const forward::ForwardedCall::Deps& forwarding;
+    Router& router;
   };
   explicit LookupOps(const Deps& deps) : d_(deps) {}
 

@@ -72,10 +72,10 @@ TEST(CreateOps, OpensAnExistingFileUnlessExclusive) {
 TEST(LinkOps, ATemporaryFileCanBeLinkedOnce) {
   with_fs([](Fs& fs) {
     const Ino ino = fs.create_ops.tmpfile({}, kRootIno, 0600, O_RDWR)->entry.ino;
-    ASSERT_TRUE(fs.link_ops.link({}, ino, kRootIno, "f"));
+    ASSERT_TRUE(fs.create_ops.link({}, ino, kRootIno, "f"));
     EXPECT_FALSE(fs.stored(fs.keys.orphan(ino)));
     ASSERT_TRUE(fs.link_ops.unlink({}, kRootIno, "f"));
-    EXPECT_EQ(error_of(fs.link_ops.link({}, ino, kRootIno, "f")), Reason::kNotFound);
+    EXPECT_EQ(error_of(fs.create_ops.link({}, ino, kRootIno, "f")), Reason::kNotFound);
   });
 }
 

@@ -20,11 +20,11 @@ Reason report_error(Handle handle) {
 }  // namespace
 
 OpenFileTable::Transfer::Transfer(OpenFileTable& table, Ino ino) : table_(table), ino_(ino) {
-  if (OpenInfo* open = find(table_.inodes_, ino_)) open->stream.begin(rt::now());
+  if (OpenInfo* open = find(table_.inodes_, ino_)) open->streak.begin(table.d_.tuning, rt::now());
 }
 
 OpenFileTable::Transfer::~Transfer() {
-  if (OpenInfo* open = find(table_.inodes_, ino_)) open->stream.end(rt::now());
+  if (OpenInfo* open = find(table_.inodes_, ino_)) open->streak.end(rt::now());
 }
 
 Handle OpenFileTable::open(Ino ino, int flags, bool directory, bool direct) {
@@ -32,6 +32,7 @@ Handle OpenFileTable::open(Ino ino, int flags, bool directory, bool direct) {
   OpenInfo& info = inodes_[ino];
   info.count(flags, 1);
   info.cached_writers += writes(flags) && !direct;
+  info.direct_handles += direct;
   const std::uint64_t unreported = unreported_.count(ino);
   info.write_errors = std::max(info.write_errors, unreported);
   const Handle handle = next_handle_++;
@@ -49,6 +50,7 @@ void OpenFileTable::adopt(const OpenDescriptor& o) {
   OpenInfo& info = inodes_[o.ino];
   info.count(o.flags, 1);
   info.cached_writers += writes(o.flags) && !o.direct;
+  info.direct_handles += o.direct;
   info.write_errors = 1;  // handles without a loss have seen it
   if (!o.directory) info.kernel_size.set_unknown();
   OpenFile& file = handles_[o.handle] = {
@@ -72,6 +74,7 @@ OpenInfo OpenFileTable::close(Handle handle) {
   const auto inode = inodes_.find(file.mapped().ino);
   inode->second.count(file.mapped().flags, -1);
   inode->second.cached_writers -= writes(file.mapped().flags) && !file.mapped().direct;
+  inode->second.direct_handles -= file.mapped().direct;
   inode->second.refusing_mappings -= file.mapped().refuses_mappings;
   const OpenInfo rest = inode->second;
   if (rest.handles == 0) inodes_.erase(inode);

@@ -10,12 +10,12 @@
 #include <vector>
 
 #include "base/memory_file.h"
+#include "cluster/sharing/streak.h"
 #include "fs/durability/discarded_files.h"
 #include "fs/durability/loss_ledger.h"
 #include "fs/durability/losses.h"
 #include "fs/durability/processes.h"
 #include "fs/lifecycle/request_context.h"
-#include "fs/open/io_stream.h"
 
 namespace etcfs::meta {
 class CommitStream;
@@ -34,7 +34,7 @@ struct OpenFile {
   Ino ino;
   int flags = 0;
   bool directory = false;
-  bool direct = false;  // reads and writes bypass the page cache
+  bool direct = false;  // reads, writes and listings bypass the page cache
   std::uint64_t errors_seen = 0;
   bool unlocked = false;  // its advisory locks ended with an epoch, which it has yet to report
   bool failed = false;    // it has lost data or a lock, and changes nothing any more
@@ -71,17 +71,18 @@ struct OpenInfo {
   std::uint32_t read_writers = 0;  // only these can have a writable shared mapping
   std::uint32_t refusing_mappings = 0;
   std::uint32_t cached_writers = 0;  // writers that use the page cache
-  std::uint32_t user_handles = 0;    // all but the one of InodeRetainer
-  std::uint32_t executors = 0;       // opened by execve(2)
-  bool linkable = false;             // created with O_TMPFILE and not linked since
-  bool published = false;            // its open reference is in etcd or in the commit stream
-  bool witnessed = false;            // it is stored as the witness of advisory locks in memory
-  bool mapped_writes = false;        // the kernel has written pages of a mapping back
+  std::uint32_t direct_handles = 0;
+  std::uint32_t user_handles = 0;  // all but the one of InodeRetainer
+  std::uint32_t executors = 0;     // opened by execve(2)
+  bool linkable = false;           // created with O_TMPFILE and not linked since
+  bool published = false;          // its open reference is in etcd or in the commit stream
+  bool witnessed = false;          // it is stored as the witness of advisory locks in memory
+  bool mapped_writes = false;      // the kernel has written pages of a mapping back
   Time since = rt::now();
   Time written{};                  // the last write through any handle
   std::uint64_t write_errors = 0;  // a handle that has seen fewer reports one
   KernelSize kernel_size;
-  IoStream stream;
+  cluster::Streak streak;  // of its reads, writes and syncs
 };
 
 class OpenFileTable {
@@ -91,10 +92,11 @@ class OpenFileTable {
     LossLedger* losses;  // may be null
     std::uint64_t generation;
     const meta::CommitStream* stream = nullptr;
+    const cluster::SharingTuning& tuning = cluster::kShippedTuning;
   };
   explicit OpenFileTable(const Deps& deps) : d_(deps) {}
 
-  // Counts a request in the IoStream of a file, if that is open.
+  // Counts a request in the streak of a file, if that is open.
   class Transfer {
    public:
     Transfer(OpenFileTable& table, Ino ino);
@@ -129,6 +131,10 @@ class OpenFileTable {
     return open && open->mapped_writes;
   }
   bool is_direct(Handle handle) const;
+  bool may_cache_listing(Ino directory) const {
+    const OpenInfo* open = info(directory);
+    return open && open->handles > open->direct_handles;
+  }
   OpenDescriptor describe(Handle handle) const;  // which must exist
   // The open inodes of a family, and all open files outside snapshots. Both are sorted.
   std::vector<Ino> in_family(Family f) const;

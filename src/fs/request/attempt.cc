@@ -26,10 +26,14 @@ void Attempt::hint(Family family, const LockModes& modes) {
 }
 
 FamilyState* Attempt::names(Family family, LockMode mode) {
+  const Ino directory(family, 0);
+  if (awaits_forwarded(family, directory, /*truncates=*/false)) return nullptr;
   FamilyState* state = d_.cache.find_family(family);
-  if (state && state->names.loaded() && meta::covers(d_.locks.usable(family).names, mode))
-    return use(family, state);
-  need(family, d_.hints.widen(family, mode));
+  if (state && state->names.loaded() && meta::covers(d_.locks.usable(family).names, mode)) {
+    use(family, state);
+    return awaits_lease(directory, mode) ? nullptr : state;
+  }
+  need(family, d_.sharing.widen(family, mode));
   return nullptr;
 }
 
@@ -74,7 +78,20 @@ bool Attempt::awaits_forwarded(Family family, const What&... what) {
     changes.await(family, [&] { return !changes.affect(what...); });
     return {};
   });
-  return true;
+  return waits_for_peers_ = true;
+}
+
+// A forwarded change stays hidden until its commit, which the leases postpone.
+bool Attempt::awaits_lease(Ino ino, LockMode mode) {
+  if (mode != LockMode::kExclusive || sees_forwarded_) return false;
+  const Time until = d_.cache.leases().close(ino);
+  if (until == Time{} || rt::now() >= until) return false;
+  need_task([until]() -> Result<void> {
+    const rt::WaitScope wait_scope(rt::WaitCause::kLock);
+    rt::sleep_until(until);
+    return {};
+  });
+  return waits_for_peers_ = true;
 }
 
 Result<const DirEntry*> Attempt::existing(const FamilyState& family, std::string_view name) {
@@ -126,16 +143,17 @@ Result<InodeRef> Attempt::stored_inode(Ino ino, LockMode mode) {
   if (!fam) {
     // A recent writer will write again, so it avoids an upgrade.
     const OpenInfo* open = d_.opens.info(ino);
-    if (open && open->writers > 0 && open->written + ContentionHints::kWriterWindow > rt::now())
+    if (open && open->writers > 0 && open->written + d_.sharing.tuning().memory > rt::now())
       need(ino.family(), {LockMode::kNone, FileModes::one(ino.index(), LockMode::kExclusive)});
     return Reason::kRetry;
   }
-  if (awaits_forwarded(ino.family(), ino, truncates_)) return Reason::kRetry;
+  if (awaits_forwarded(ino.family(), ino, truncates_) || awaits_lease(ino, mode))
+    return Reason::kRetry;
   if (InodeRef found = fam->files.find(ino.index())) {
     // Its last close would delete a file that still has a name.
     if (found->rec().nlink == 0 && d_.damage.affects(ino)) return Reason::kCorrupt;
     found->note_used();
-    d_.hints.note_used(*found);
+    if (found->loaded()) d_.sharing.note_foreign_file(ino.family());
     return found;
   }
   if (fam->files.knows(ino.index())) return absent();
@@ -153,7 +171,8 @@ Result<InodeRef> Attempt::owned_inode(Ino ino) {
 // The kernel may have pages of an open file, which a reply with an outdated size would truncate.
 InodeRef Attempt::reported(Ino ino) {
   if (!progress_ || progress_->query_failed || ino.is_directory() || Damage::is_placeholder(ino) ||
-      d_.cache.file_lock(ino) != LockMode::kNone || d_.opens.is_open(ino) || !d_.hints.may_query())
+      d_.cache.file_lock(ino) != LockMode::kNone || d_.opens.is_open(ino) ||
+      !d_.sharing.may_query())
     return nullptr;
   queries_ = progress_->answer.empty();
   if (queries_) return nullptr;
@@ -168,7 +187,7 @@ InodeRef Attempt::reported(Ino ino) {
 Result<InodeRef> Attempt::inode_to_inspect(Ino ino) {
   if (InodeRef answer = reported(ino)) return answer;
   Result<InodeRef> inode = inode_or_removed(ino, LockMode::kShared);
-  if (!inode && inode.error() == Reason::kStale) d_.hints.note_stale();
+  if (!inode && inode.error() == Reason::kStale) d_.sharing.note_stale();
   return inode;
 }
 
@@ -180,7 +199,7 @@ bool Attempt::discard_answer() {
 }
 
 Result<InodeRef> Attempt::inode_or_removed(Ino ino, LockMode mode) {
-  if (InodeRef removed = d_.removed.find(ino)) return removed;
+  if (is_removed(ino)) return d_.removed.find(ino);
   return inode(ino, mode);
 }
 
@@ -243,7 +262,7 @@ void Attempt::complete_need(cluster::LockNeed& need) {
   for (const auto& [ino, mode] : used_files_)
     if (ino.family() == need.family)
       need.modes.files = merge(need.modes.files, FileModes::one(ino.index(), mode));
-  d_.hints.complete(need, d_.locks.usable(need.family));
+  d_.sharing.complete(need, d_.locks.usable(need.family));
   if (is_alone(d_.membership)) need.hint = {LockMode::kExclusive, LockMode::kExclusive};
 }
 
@@ -272,7 +291,18 @@ void Attempt::need_yield() {
   });
 }
 
+// The history gets the waits that the sharing of a family causes.
 Result<void> Attempt::satisfy() {
+  const Time begin = rt::now();
+  const Result<void> result = fetch();
+  if (task_ ? waits_for_peers_ : !flush_ && !families_) {
+    for (const Family f : used_) d_.sharing.note_wait(f, begin);
+    for (const cluster::LockNeed& need : needs_) d_.sharing.note_wait(need.family, begin);
+  }
+  return result;
+}
+
+Result<void> Attempt::fetch() {
   RequestContext* const request = RequestContext::current();
   if (request) request->clear_timeouts();
   if (task_) return task_();
@@ -297,9 +327,8 @@ Result<void> Attempt::satisfy() {
     }
     reserve_earlier(*kept, needs_.front().family);
     if (queries_) needs_.front().answer = &progress_->answer;
-    bool* const dismissed = needs_.front().dismissed = request ? request->dismissed() : nullptr;
+    for (cluster::LockNeed& need : needs_) need.reroutable = reroutable_;
     ETCFS_CHECK(d_.locks.acquire(needs_, setbacks));
-    if (dismissed && *dismissed) return Reason::kTooLate;
   }
   if (!commit_.v && !families_ && !entry_ && !inode_ && !complete_ && !flush_ && !extents_)
     return {};
@@ -326,11 +355,9 @@ Result<void> Attempt::satisfy() {
   return {};
 }
 
-void Attempt::served(Time begin) {
-  if (auto* request = RequestContext::current()) request->set_dismissed(nullptr);
+void Attempt::served() {
   for (Family f : used_) {
     d_.locks.note_served(f);
-    d_.hints.note_served(f, begin);
     FamilyState* fam = d_.cache.find_family(f);
     if (!fam) continue;
     d_.cache.note_used(*fam);

@@ -12,7 +12,7 @@
 
 #include "cluster/lock_service.h"
 #include "cluster/membership.h"
-#include "fs/cache/contention_hints.h"
+#include "cluster/sharing/sharing.h"
 #include "fs/cache/metadata_cache.h"
 #include "fs/cache/removed_inodes.h"
 #include "fs/damage/damage.h"
@@ -36,7 +36,7 @@ class Attempt {
     cluster::LockService& locks;
     FileIo& io;
     const RemovedInodes& removed;
-    ContentionHints& hints;
+    cluster::Sharing& sharing;
     MetadataCache& cache;
     Damage& damage;
     const OpenFileTable& opens;
@@ -61,7 +61,7 @@ class Attempt {
   FamilyState* names(Family family, LockMode mode);
   // The same for a directory that must exist. kNotFound if it was removed.
   Result<FamilyState*> directory(Ino ino, LockMode mode);
-  bool is_removed(Ino ino) const { return d_.removed.contains(ino); }
+  bool is_removed(Ino ino) const { return d_.removed.contains(ino) && !is_hidden(ino); }
   // The family, with this inode index locked. The inode need not be loaded.
   FamilyState* file(Family family, std::uint32_t index, LockMode mode);
 
@@ -130,20 +130,22 @@ class Attempt {
   // kRetry unless this user and group have room for the inode, which the body then gives to them.
   Result<void> require_transfer(const InodeRef& inode, std::uint32_t uid, std::uint32_t gid);
 
+  // The operation has had no effect yet, and its caller starts again after kRerouted.
+  void allow_rerouting() { reroutable_ = true; }
   // By default, an operation waits for the commit of the forwarded changes that it would see.
   void see_forwarded_changes() { sees_forwarded_ = true; }
   // A truncate does not wait for committed writes whose invalidation it may be blocking.
   void note_truncate() { truncates_ = true; }
   // Ends a change of names. For a forwarded one, `receipt` first adds to the step; it gets the
-  // inode that was created, if any.
+  // inode that has got a new name, if any.
   void set_receipt(std::function<void(meta::Step&, Ino)> receipt) { receipt_ = std::move(receipt); }
-  StepNo commit(Transaction& txn, Ino created = {}) const {
-    if (receipt_) receipt_(txn.step(), created);
+  StepNo commit(Transaction& txn, Ino named = {}) const {
+    if (receipt_) receipt_(txn.step(), named);
     return txn.commit();
   }
 
-  Result<void> satisfy();   // fetches what is missing; blocks
-  void served(Time begin);  // the body of an operation that arrived at `begin` has completed
+  Result<void> satisfy();  // fetches what is missing; blocks
+  void served();           // the body has completed
 
  private:
   Result<InodeRef> stored_inode(Ino ino, LockMode mode);
@@ -151,6 +153,11 @@ class Attempt {
   // True if the body must return kRetry. The arguments are those of ForwardedChanges::affect().
   template <class... What>
   bool awaits_forwarded(Family family, const What&... what);
+  bool is_hidden(Ino ino) const {
+    return !sees_forwarded_ && d_.cache.uncommitted().affect(ino, false);
+  }
+  bool awaits_lease(Ino ino, LockMode mode);  // the same for other nodes' attribute leases
+  Result<void> fetch();
   void complete_need(cluster::LockNeed& need);
   unsigned count_setbacks();
   void reserve_earlier(cluster::LockService::Reservation& kept, Family below) const;
@@ -158,7 +165,8 @@ class Attempt {
 
   const Deps& d_;
   Progress* const progress_;
-  bool queries_ = false, sees_forwarded_ = false, truncates_ = false;
+  bool queries_ = false, sees_forwarded_ = false, truncates_ = false, reroutable_ = false;
+  bool waits_for_peers_ = false;
   std::vector<cluster::LockNeed> needs_;
   std::vector<Family> used_;
   boost::container::small_vector<std::pair<Ino, LockMode>, 2> used_files_;

@@ -6,9 +6,10 @@
 #include <string_view>
 
 #include "cluster/lock_service.h"
-#include "fs/cache/contention_hints.h"
+#include "cluster/sharing/sharing.h"
 #include "fs/file/file_io.h"
 #include "fs/permissions/permissions.h"
+#include "fs/request/attempt.h"
 #include "fs/store/transaction.h"
 
 namespace etcfs::fs {
@@ -19,7 +20,7 @@ class InodeWriter {
     const cluster::LockService& locks;
     const RecordStore& store;
     FileIo& io;
-    ContentionHints& hints;
+    cluster::Sharing& sharing;
   };
   explicit InodeWriter(const Deps& deps) : d_(deps) {}
 
@@ -36,14 +37,14 @@ class InodeWriter {
   }
   // The same in a transaction of its own. A removed inode changes in memory only; that is step 0.
   template <class Edit>
-  StepNo commit(InodeState& inode, Edit edit) {
+  StepNo commit(InodeState& inode, Edit edit, const Attempt* attempt = nullptr) {
     if (inode.gone()) {
       edit(inode.detached_record());
       return {};
     }
     Transaction txn = begin();
     change(txn, inode, edit);
-    return txn.commit();
+    return attempt ? attempt->commit(txn) : txn.commit();
   }
   // Commits the result of permissions::remove_privileges(). True if the record has changed.
   bool remove_privileges(const Identity& who, InodeState& inode, bool set_id) {
@@ -65,7 +66,7 @@ class InodeWriter {
   }
   // The directory's entries have changed at `when`. Returns its record.
   meta::Inode& note_modified(Transaction& txn, FamilyState& dir, WallTime when) {
-    if (d_.locks.contended(dir.family)) d_.hints.note_changed(dir.family);
+    if (d_.locks.contended(dir.family)) d_.sharing.note_contended_change(dir.family);
     meta::Inode& rec = txn.edit(*dir.dir());
     rec.mtime = rec.ctime = when;
     return rec;

@@ -52,7 +52,6 @@ class OperationRunner {
     const GatePass pass = d_.lifecycle.enter();
     if (!pass) return Reason::kShutdown;
     operations_++;
-    const Time begin = rt::now();
     if (access != Access::kRead && access != Access::kWriteback)
       ETCFS_CHECK(d_.stream.wait_room(work_of(access)));
     for (Attempt::Progress progress;;) {
@@ -65,7 +64,7 @@ class OperationRunner {
         return body(attempt);
       }();
       if (result || result.error() != Reason::kRetry) {
-        attempt.served(begin);
+        attempt.served();
         return result;
       }
       if (auto r = attempt.satisfy(); !r) {

@@ -55,11 +55,13 @@ void Transaction::put_entry(FamilyState& directory, std::string_view name, const
   report_entry(directory, name, record);
   step_.put(store_.keys.dirent(Ino(directory.family, 0), name), meta::encode(record));
   directory.names.put(name, entry);
+  if (directory.committed) entry_steps_.push_back(&directory.committed->step_of(name));
 }
 
 void Transaction::erase_entry(FamilyState& directory, std::string_view name) {
   report_entry(directory, name, std::nullopt);
   step_.erase(store_.keys.dirent(Ino(directory.family, 0), name));
+  if (directory.committed) entry_steps_.push_back(&directory.committed->step_of(name));
   directory.names.erase(name);
 }
 
@@ -94,9 +96,11 @@ void Transaction::count_extents(const InodeState& file, std::int64_t bytes) {
 }
 
 void Transaction::finish() {
+  const StepNo step{store_.stream.last_appended().v + 1};
+  for (StepNo* entry_step : std::exchange(entry_steps_, {})) *entry_step = step;
   for (InodeState* inode : edited_) {
     set_stored(*inode, InodeSummary::of(inode->rec()));
-    inode->stored_by_ = StepNo{store_.stream.last_appended().v + 1};
+    inode->stored_by_ = step;
     step_.put(store_.keys.inode(inode->ino), meta::encode(inode->rec()));
   }
   edited_.clear();

@@ -109,6 +109,7 @@ class Transaction {
   const RecordStore store_;
   meta::Step step_;
   boost::container::small_vector<InodeState*, 6> edited_;  // in the order of their last edit
+  boost::container::small_vector<StepNo*, 4> entry_steps_;
 };
 
 }  // namespace etcfs::fs

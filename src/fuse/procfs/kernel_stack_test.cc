@@ -26,6 +26,12 @@ TEST(KernelStack, ASearchIsNeverTakenForTheCheckOfADirectory) {
     EXPECT_FALSE(stack_of({"fuse_permission", caller, "do_faccessat"}).checks_target(true));
 }
 
+TEST(KernelStack, OnlyAPermissionCheckCountsAsOne) {
+  EXPECT_TRUE(stack_of({"fuse_do_getattr", "fuse_permission", "vfs_statx"}).checks_permissions());
+  EXPECT_FALSE(stack_of({"fuse_do_getattr", "fuse_getattr", "vfs_statx"}).checks_permissions());
+  EXPECT_FALSE(KernelStack("").checks_permissions());
+}
+
 TEST(KernelStack, AnyFunctionOfTheWalkExcludesTheLastName) {
   EXPECT_TRUE(stack_of({"fuse_lookup", "do_unlinkat"}).looks_up_last_name());
   for (const char* caller : {"link_path_walk", "path_parentat", "__filename_parentat"})

@@ -61,6 +61,34 @@ Result<ForwardedAttributes> decode_attributes(const pb::ForwardedAttributes& in)
   return out;
 }
 
+void encode_change(const ForwardedAttributeChange& change, pb::ForwardedAttributeChange& out) {
+  const auto set = [](const ForwardedAttributeChange::When& when, pb::ForwardedTime& time) {
+    time.set_now(when.now);
+    time.set_seconds(when.time.sec);
+    time.set_nanoseconds(when.time.nsec);
+  };
+  if (change.mode) out.set_mode(*change.mode);
+  if (change.uid) out.set_uid(*change.uid);
+  if (change.gid) out.set_gid(*change.gid);
+  if (change.atime) set(*change.atime, *out.mutable_atime());
+  if (change.mtime) set(*change.mtime, *out.mutable_mtime());
+  if (change.ctime) set(*change.ctime, *out.mutable_ctime());
+}
+
+ForwardedAttributeChange decode_change(const pb::ForwardedAttributeChange& in) {
+  const auto when = [](const pb::ForwardedTime& time) {
+    return ForwardedAttributeChange::When{time.now(), {time.seconds(), time.nanoseconds()}};
+  };
+  ForwardedAttributeChange out;
+  if (in.has_mode()) out.mode = in.mode();
+  if (in.has_uid()) out.uid = in.uid();
+  if (in.has_gid()) out.gid = in.gid();
+  if (in.has_atime()) out.atime = when(in.atime());
+  if (in.has_mtime()) out.mtime = when(in.mtime());
+  if (in.has_ctime()) out.ctime = when(in.ctime());
+  return out;
+}
+
 }  // namespace
 
 std::string receipt_key(const Keys& keys, const ReceiptKey& key) {
@@ -129,13 +157,23 @@ std::string encode(const ForwardRequest& request) {
   for (const Ino file : request.files) out.add_files(file.v);
   out.set_failures(request.failures);
   out.set_borrows(request.borrows);
+  out.set_version(request.version);
+  out.set_other(request.other.v);
+  out.set_rdev(request.rdev);
+  out.set_exchange(request.exchange);
+  out.set_inward(request.inward);
+  out.set_accepts_old_times(request.accepts_old_times);
+  if (request.kind == ForwardRequest::Kind::kSetattr)
+    encode_change(request.attributes, *out.mutable_attributes());
+  for (const Family family : request.families) out.add_families(family.v);
+  out.mutable_usage()->Add(request.usage.begin(), request.usage.end());
   return out.SerializeAsString();
 }
 
 Result<ForwardRequest> decode_forward_request(std::string_view bytes) {
   pb::ForwardRequest in;
   if (!parse_forwarding(in, bytes) || in.kind() == 0 ||
-      in.kind() > static_cast<std::uint32_t>(ForwardRequest::Kind::kUses) ||
+      in.kind() > static_cast<std::uint32_t>(ForwardRequest::Kind::kList) ||
       in.caller().uid_ranges_size() % 2 != 0 || in.caller().gid_ranges_size() % 2 != 0)
     return Reason::kCorrupt;
   ForwardRequest out{.kind = static_cast<ForwardRequest::Kind>(in.kind()),
@@ -154,7 +192,16 @@ Result<ForwardRequest> decode_forward_request(std::string_view bytes) {
                      .no_replace = in.no_replace(),
                      .caller = decode_caller(in.caller()),
                      .failures = in.failures(),
-                     .borrows = in.borrows()};
+                     .borrows = in.borrows(),
+                     .version = in.version(),
+                     .other = Ino{in.other()},
+                     .rdev = in.rdev(),
+                     .exchange = in.exchange(),
+                     .inward = in.inward(),
+                     .attributes = decode_change(in.attributes()),
+                     .usage = {in.usage().begin(), in.usage().end()},
+                     .accepts_old_times = in.accepts_old_times()};
+  for (const std::uint64_t family : in.families()) out.families.push_back(Family{family});
   for (const std::uint64_t file : in.files()) out.files.emplace_back(file);
   return out;
 }
@@ -167,17 +214,46 @@ std::string encode(const ForwardReply& reply) {
   if (reply.data) out.set_data(*reply.data);
   out.set_offset(reply.offset);
   for (const Ino file : reply.files) out.add_files(file.v);
+  out.set_wanted(reply.wanted.v);
+  for (const ForwardedEntry& entry : reply.entries) {
+    pb::ForwardedEntry& added = *out.add_entries();
+    added.set_name(entry.name);
+    added.set_ino(entry.ino.v);
+    added.set_type(entry.type);
+    added.set_next_offset(entry.next_offset);
+  }
+  for (const AttributeLease& lease : reply.leases) {
+    pb::AttributeLease& added = *out.add_leases();
+    encode_attributes(lease.attributes, *added.mutable_attributes());
+    added.set_has_xattrs(lease.has_xattrs);
+  }
+  out.set_lease_nanoseconds(static_cast<std::uint64_t>(reply.lease_time.count()));
+  out.set_leases_name(reply.leases_name);
+  out.set_old_times(reply.old_times);
+  out.mutable_usage()->Add(reply.usage.begin(), reply.usage.end());
   return out.SerializeAsString();
 }
 
 Result<ForwardReply> decode_forward_reply(std::string_view bytes) {
   pb::ForwardReply in;
   if (!parse_forwarding(in, bytes) ||
-      in.verdict() > static_cast<std::uint32_t>(ForwardReply::Verdict::kOtherTenure))
+      in.verdict() > static_cast<std::uint32_t>(ForwardReply::Verdict::kOtherTenure) ||
+      in.lease_nanoseconds() > static_cast<std::uint64_t>(Nanos(60s).count()))
     return Reason::kCorrupt;
   ForwardReply out{.verdict = static_cast<ForwardReply::Verdict>(in.verdict()),
                    .tenure = in.tenure(),
-                   .offset = in.offset()};
+                   .offset = in.offset(),
+                   .wanted = Ino{in.wanted()},
+                   .lease_time = Nanos(in.lease_nanoseconds()),
+                   .leases_name = in.leases_name(),
+                   .usage = {in.usage().begin(), in.usage().end()},
+                   .old_times = in.old_times()};
+  for (const pb::ForwardedEntry& entry : in.entries())
+    out.entries.push_back({entry.name(), Ino{entry.ino()}, entry.type(), entry.next_offset()});
+  for (const pb::AttributeLease& lease : in.leases()) {
+    ETCFS_TRY(const ForwardedAttributes attributes, decode_attributes(lease.attributes()));
+    out.leases.push_back({attributes, lease.has_xattrs()});
+  }
   if (in.has_attributes()) {
     ETCFS_TRY(out.attributes, decode_attributes(in.attributes()));
   }

@@ -53,6 +53,19 @@ struct ForwardedCaller {
   std::vector<std::uint32_t> uid_ranges, gid_ranges;  // pairs of a first id and a count
 };
 
+struct ForwardedAttributeChange {
+  struct When {
+    bool now = false;
+    WallTime time;
+  };
+  std::optional<std::uint32_t> mode, uid, gid;
+  std::optional<When> atime, mtime, ctime;
+};
+
+// Release 0.3 sends version 0. It refuses the kinds after kUses, and ignores the fields after
+// `borrows`.
+inline constexpr std::uint32_t kForwardingVersion = 1;
+
 struct ForwardRequest {
   enum class Kind : std::uint8_t {
     // To the node that serves the family of `ino`.
@@ -64,12 +77,21 @@ struct ForwardRequest {
     kWrite = 6,
     kCreate = 7,
     kUnlink = 8,
-    kRename = 9,
-    kReap = 10,  // delete the file if it is an unused orphan
+    kRename = 9,  // within the directory
+    kReap = 10,   // delete the file if it is an unused orphan
     // To the nodes that forward, or may. `ino` is the directory.
     kOffer = 11,  // this node serves the family
-    kEnd = 12,    // it no longer does
+    kEnd = 12,    // it no longer does; `offset` has the backoff in ms
     kUses = 13,   // which of `files` does the receiver use?
+    kAsk = 14,    // how does the receiver use the family?
+    kJoin = 15,   // the receiver serves `other`, and should serve this family too
+    // To the node that serves the family of `ino`.
+    kMake = 16,  // mkdir, mknod or symlink, by `mode`; `data` is the target
+    kLink = 17,  // to the file `other`
+    kRmdir = 18,
+    kMove = 19,     // a rename into the directory `other`, or an exchange
+    kSetattr = 20,  // of the directory
+    kList = 21,     // from `offset`
   };
   Kind kind = Kind::kGetattr;
   Ino ino;
@@ -83,6 +105,15 @@ struct ForwardRequest {
   std::vector<Ino> files;
   std::uint32_t failures = 0;  // with kEnd: consecutive services that did not pay off
   bool borrows = false;        // with kLookup: the sender knows the files that it has on loan
+  std::uint32_t version = kForwardingVersion;
+  Ino other;
+  std::uint64_t rdev = 0;
+  bool exchange = false;
+  bool inward = false;  // with kMove: `name` is in `other`, and `new_name` in `ino`
+  ForwardedAttributeChange attributes;
+  std::vector<Family> families;    // besides that of `ino`, those that the operation may use
+  std::vector<float> usage;        // of the family by the sender; see cluster::Usage
+  bool accepts_old_times = false;  // with kGetattr
 };
 
 struct ForwardedAttributes {
@@ -90,6 +121,18 @@ struct ForwardedAttributes {
   std::uint32_t mode = 0, uid = 0, gid = 0, nlink = 0;
   std::uint64_t size = 0, blocks512 = 0, rdev = 0;
   std::array<WallTime, 4> times{};  // atime, mtime, ctime, btime
+};
+
+struct ForwardedEntry {
+  std::string name;
+  Ino ino;
+  std::uint32_t type = 0;  // as DT_*
+  std::uint64_t next_offset = 0;
+};
+
+struct AttributeLease {
+  ForwardedAttributes attributes;
+  bool has_xattrs = false;
 };
 
 struct ForwardReply {
@@ -107,6 +150,17 @@ struct ForwardReply {
   std::optional<std::string> data;  // empty: the extended attribute does not exist
   std::uint64_t offset = 0;         // at which a write was stored
   std::vector<Ino> files;
+  // With kRefused: the operation needs this inode, whose family the request lacks. With a lookup:
+  // the sender must lock this subdirectory to learn its owner.
+  Ino wanted;
+  std::vector<ForwardedEntry> entries;
+  // These inodes do not change for `lease_time` after the arrival of the request. With
+  // `leases_name`, the same holds for the name that was looked up.
+  std::vector<AttributeLease> leases;
+  Nanos lease_time{};
+  bool leases_name = false;
+  std::vector<float> usage;  // in the reply to kOffer or kAsk
+  bool old_times = false;    // a directory's attributes suit only a permission check
 };
 
 std::string encode(const ForwardRequest& request);

@@ -13,6 +13,9 @@ std::string encode_sharing(const SharingRecord& record) {
   for (const Ino ino : record.exclusive) out << "exclusive " << ino.v << '\n';
   for (const SharingConflict& c : record.conflicts)
     out << "conflict " << c.ino.v << ' ' << c.other << ' ' << c.found_sec << ' ' << c.path << '\n';
+  for (const auto& [ino, d] : record.decisions)
+    out << (d.served ? "served " : "moving ") << ino.v << ' ' << d.made_sec << ' ' << d.reason
+        << '\n';
   return out.str();
 }
 
@@ -26,6 +29,9 @@ SharingRecord decode_sharing(const std::string& value) {
     if (!(fields >> kind >> number)) continue;
     if (kind == "epoch") record.epoch = Epoch{number};
     if (kind == "exclusive") record.exclusive.insert(Ino{number});
+    SharingDecision d{.served = kind == "served"};
+    if ((d.served || kind == "moving") && std::getline(fields >> d.made_sec >> std::ws, d.reason))
+      record.decisions[Ino{number}] = d;
     SharingConflict c{.ino = Ino{number}};
     if (kind == "conflict" && std::getline(fields >> c.other >> c.found_sec >> std::ws, c.path) &&
         c.found_sec >= 0)

@@ -1,0 +1,77 @@
+#include "cluster/sharing/sharing.h"
+
+#include <algorithm>
+
+namespace etcfs::cluster {
+
+// A backoff and an interrupted load count for longer, because they grow with each repetition.
+void Sharing::expire() {
+  std::erase_if(families_, [this, now = rt::now()](const auto& item) {
+    const FamilyHistory& h = item.second;
+    const bool repeats =
+        h.interrupted_loads > 0 || h.service.pause > Nanos{0} || h.master.pause > Nanos{0};
+    return !h.streak.is_running() && now > std::max({h.shared, h.service.until, h.master.until}) +
+                                               (repeats ? tuning_.longest_backoff : tuning_.memory);
+  });
+}
+
+FamilyHistory* Sharing::partner_of(const FamilyHistory& history) {
+  return rt::now() < history.partner_until ? find(history.partner) : nullptr;
+}
+
+void Sharing::Operation::begin() {
+  const FamilyHistory* history = sharing_.find(families_[0]);
+  if (history && families_[1] == Family{} && sharing_.partner_of(*history))
+    families_[1] = history->partner;
+  for (const std::size_t i : {0U, 1U})
+    if (FamilyHistory* h = sharing_.find(families_.at(i))) {
+      h->begin_operation(sharing_.tuning_, use_, begin_);
+      begun_.at(i) = true;
+    }
+}
+
+void Sharing::Operation::end() {
+  const std::array histories{sharing_.find(families_[0]), sharing_.find(families_[1])};
+  for (const std::size_t i : {0U, 1U}) {
+    FamilyHistory* h = histories.at(i);
+    if (!h) continue;
+    if (!begun_.at(i))
+      h->begin_operation(sharing_.tuning_, use_, std::max(begin_, h->counted_until));
+    h->usage.paired += histories.at(1 - i) != nullptr;
+    h->end_operation(sharing_.tuning_, use_, rt::now());
+    if (!renames_ || !histories.at(1 - i)) continue;
+    h->partner = families_.at(1 - i);
+    h->partner_until = rt::now() + sharing_.tuning_.recent;
+  }
+}
+
+void Sharing::note_wait(Family family, Time begin) {
+  FamilyHistory* history = find(family);
+  if (!history) return;
+  history->note_wait(begin, rt::now());
+  if (FamilyHistory* partner = partner_of(*history)) partner->note_wait(begin, rt::now());
+}
+
+void Sharing::note_foreign_lookup(Ino file) {
+  FamilyHistory* h = find(file.family());
+  if (h && file.index() >= h->first_foreign) h->reads_foreign = true;
+}
+
+void Sharing::note_directory_granted(Family family) {
+  if (FamilyHistory* h = find(family)) {
+    h->reads_foreign = false;
+    h->unchanged_turns++;
+  }
+}
+
+void Sharing::note_directory_released(Family family, std::uint32_t next_index) {
+  if (FamilyHistory* h = find(family)) h->first_foreign = next_index;
+}
+
+void Sharing::note_contended_change(Family directory) {
+  FamilyHistory& h = note_shared(directory);
+  h.changed = rt::now();
+  h.unchanged_turns = 0;
+}
+
+}  // namespace etcfs::cluster
