@@ -6,7 +6,7 @@ add_library(etcfs_simmodel STATIC op.cc model_fs.cc history.cc checks/error_log.
 target_link_libraries(etcfs_simmodel PUBLIC etcfs_fs)
 etcfs_unity(etcfs_simmodel 20)
 
-add_library(etcfs_sim_host STATIC host/sim_host.cc)
+add_library(etcfs_sim_host STATIC host/sim_host.cc host/tuning.cc)
 target_link_libraries(etcfs_sim_host PUBLIC etcfs_simfakes etcfs_daemon)
 
 add_library(etcfs_sim_world STATIC client.cc simulate.cc workload.cc world.cc)
@@ -53,6 +53,7 @@ foreach(test ${workloads})
 endforeach()
 
 add_subdirectory(scenarios)
+add_subdirectory(bench)
 add_subdirectory(volumes)
 add_subdirectory(history_check)
 
