@@ -3,6 +3,7 @@
 
 import concurrent.futures
 import contextlib
+import errno
 import fcntl
 import mmap
 import os
@@ -13,6 +14,7 @@ import threading
 import time
 
 import testbed
+from ctl_case import CtlCase
 from testbed import wait_for
 
 PAUSE_S = 0.005
@@ -45,7 +47,7 @@ def count_sessions(directory, names):
         time.sleep(PAUSE_S)
 
 
-class Forwarding(testbed.Case):
+class Forwarding(CtlCase):
     nodes = ("a", "b", "c")
 
     def metric(self, node, name, label=""):
@@ -152,6 +154,57 @@ class Forwarding(testbed.Case):
             return self.counts()[0] > before + 200
 
         self.repeat_until_served(scenario)
+
+    def test_directories_links_and_listings_are_forwarded(self):
+        def scenario(paths):
+            before = self.counts()[0]
+            for round_ in range(6):
+                one, two, three = (paths[self.nodes[(round_ + i) % 3]] for i in range(3))
+                (one / "sub").mkdir()
+                (two / "f").write_bytes(b"data")
+                os.link(three / "f", three / "hard")
+                os.symlink("hard", one / "soft")
+                os.rename(two / "f", two / "sub/f")
+                os.chmod(three, 0o750 + round_)
+                for path in (one, two, three):
+                    self.assertEqual({"hard", "soft", "sub"}, {"f", "hard", "soft", "sub"} & set(os.listdir(path)))
+                    self.assertEqual((["f"], 2), (os.listdir(path / "sub"), (path / "sub/f").stat().st_nlink))
+                    self.assertEqual(b"data", (path / "soft").read_bytes())
+                    self.assertEqual((3, 0o750 + round_), (path.stat().st_nlink, path.stat().st_mode & 0o777))
+                with self.assertRaises(OSError) as refusal:
+                    (one / "sub").rmdir()
+                self.assertEqual(errno.ENOTEMPTY, refusal.exception.errno)
+                for name in ("sub/f", "hard", "soft"):
+                    (three / name).unlink()
+                (two / "sub").rmdir()
+                self.assertEqual([2] * 3, [path.stat().st_nlink for path in (one, two, three)])
+            return self.counts()[0] > before + 200
+
+        self.repeat_until_served(scenario)
+
+    def test_a_stat_shows_the_directorys_time_after_each_change_of_the_serving_node(self):
+        def scenario(paths):
+            sender, _, server = sorted(self.nodes, key=lambda node: self.metric(node, "served_directories"))
+            for _ in range(50):
+                os.mknod(paths[server] / "f")
+                changed = paths[server].stat().st_mtime_ns
+                self.assertGreaterEqual(paths[sender].stat().st_mtime_ns, changed)
+                os.unlink(paths[server] / "f")
+                self.assertFalse((paths[sender] / "f").exists())
+                time.sleep(PAUSE_S)
+            return self.metric(server, "served_directories") > 0
+
+        self.repeat_until_served(scenario)
+
+    def test_locks_shows_the_mode_of_a_directory_and_its_reason(self):
+        def modes(path):
+            return [(mode["path"], mode["sharing"], mode["reason"]) for mode in self.report("locks", path)["directories"]]
+
+        name = f"/{self._testMethodName}"
+        with self.shared_directory() as paths:
+            self.eventually([(name, "served", "forwarding is faster than moving the lock")], lambda: modes(paths["a"]))
+            self.assertRegex(self.ctl("locks", paths["b"] / "log").stdout, rf"SHARING +NODE.*\n\w+ +node-\w .* {name}\n")
+        self.eventually(["moving"], lambda: [sharing for _, sharing, _ in modes(paths["c"])])
 
     def test_changes_take_effect_once_across_restarts(self):
         with self.shared_directory():

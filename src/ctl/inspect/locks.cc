@@ -17,6 +17,7 @@
 
 #include "base/node_handle.h"
 #include "cluster/lock_modes.h"
+#include "ctl/inspect/directory_modes.h"
 #include "ctl/inspect/paths.h"
 #include "ctl/output.h"
 #include "ctl/verb.h"
@@ -85,6 +86,7 @@ class LockReader {
   }
 
   const std::vector<Lock>& locks() const { return locks_; }
+  const std::map<NodeName, Epoch>& epochs() const { return epochs_; }
   const std::set<NodeName>& silent_masters() const { return silent_masters_; }
 
  private:
@@ -269,17 +271,12 @@ void keep_contended(std::vector<Lock>& locks) {
 
 // Fills in the paths, drops the locks outside `top` and sorts the rest.
 Result<void> arrange_by_path(const Context& context, Ino top, std::vector<Lock>& locks) {
-  std::set<Ino> inodes{top};
-  for (const Lock& lock : locks) inodes.insert(lock.ino);
-  volume::PathFinder finder(reader_of(context), context.keys, std::move(inodes));
-  for (Lock& lock : locks) {
-    ETCFS_TRY(lock.path, finder.path_of(lock.type == "rename" ? kRootIno : lock.ino));
-  }
-  ETCFS_TRY(const std::string base, finder.path_of(top));
-  if (top != kRootIno)
-    std::erase_if(locks, [&](const Lock& lock) {
-      return lock.ino != top && (base.empty() || !lock.path.starts_with(base + "/"));
-    });
+  const auto place = [](const Lock& lock) { return lock.type == "rename" ? kRootIno : lock.ino; };
+  std::set<Ino> inodes;
+  for (const Lock& lock : locks) inodes.insert(place(lock));
+  ETCFS_TRY(const auto paths, paths_below(context, top, inodes));
+  std::erase_if(locks, [&](const Lock& lock) { return !paths.contains(place(lock)); });
+  for (Lock& lock : locks) lock.path = paths.at(place(lock));
   std::ranges::stable_sort(locks, {}, [](const Lock& lock) {
     return std::tie(lock.path, lock.ino, lock.type, lock.waiting);
   });
@@ -315,7 +312,7 @@ std::string masters_text(const std::set<NodeName>& masters) {
 }
 
 std::string json_text(const Common& common, const std::vector<Lock>& locks,
-                      const std::set<NodeName>& unasked) {
+                      const std::set<NodeName>& unasked, const std::vector<DirectoryMode>& modes) {
   Json json;
   json.begin_object().field("fs", common.fs_name).begin_array("locks");
   for (const Lock& lock : locks) {
@@ -333,7 +330,8 @@ std::string json_text(const Common& common, const std::vector<Lock>& locks,
   }
   json.end().begin_array("nodes_not_asked");
   for (const NodeName& node : unasked) json.item(node);
-  return json.end().end().text();
+  add_to_json(json.end(), modes);
+  return json.end().text();
 }
 
 Result<std::string> report(const Context& context, Ino top, bool only_contended) {
@@ -351,9 +349,11 @@ Result<std::string> report(const Context& context, Ino top, bool only_contended)
         lock.node != asked)
       unasked.insert(lock.node);
   const std::set<NodeName>& masters = reader.silent_masters();
-  if (!context.common.json) return table_text(locks, unasked) + masters_text(masters);
+  ETCFS_TRY(const auto modes, read_directory_modes(context, top, reader.epochs()));
+  if (!context.common.json)
+    return table_text(locks, unasked) + masters_text(masters) + text_of(modes);
   unasked.insert(masters.begin(), masters.end());
-  return json_text(context.common, locks, unasked);
+  return json_text(context.common, locks, unasked, modes);
 }
 
 int list_locks(const Context& context, bool only_contended) {
@@ -373,7 +373,7 @@ int list_locks(const Context& context, bool only_contended) {
 Verb locks_verb() {
   auto contended = std::make_shared<bool>();
   return {.name = "locks",
-          .help = "List the holders and waiters of cluster locks and advisory locks",
+          .help = "List the holders and waiters of locks, and how directories are shared",
           .options = {flag_option("--contended", *contended,
                                   "Only the waiters and the locks that block them")},
           .operands = Operands::kPath,

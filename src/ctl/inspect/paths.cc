@@ -50,4 +50,20 @@ Result<Ino> resolve_path(const Context& context, Ino from, const std::string& pa
   return from;
 }
 
+Result<std::map<Ino, std::string>> paths_below(const Context& context, Ino top,
+                                               const std::set<Ino>& inodes) {
+  std::map<Ino, std::string> paths;
+  if (inodes.empty()) return paths;
+  std::set<Ino> wanted = inodes;
+  wanted.insert(top);
+  volume::PathFinder finder(reader_of(context), context.keys, std::move(wanted));
+  ETCFS_TRY(const std::string base, finder.path_of(top));
+  for (const Ino ino : inodes) {
+    ETCFS_TRY(std::string path, finder.path_of(ino));
+    if (top == kRootIno || ino == top || (!base.empty() && path.starts_with(base + "/")))
+      paths.emplace(ino, std::move(path));
+  }
+  return paths;
+}
+
 }  // namespace etcfs::ctl
