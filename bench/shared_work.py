@@ -13,8 +13,9 @@ All nodes run on this machine with default options. Needs root and a build. The 
            times include their pause of 5 ms; on one and two nodes lock_ring (byte locks that pass from client to
            client), direct_regions, synced_regions and interleaved (writes to parts of one file)
   one-directory
-           script (shell loops that create, stat and remove 500 files on each node), and at 20 steps a second on each node
-           slow_churn, uploads (write, rename, read), spool (deliver, list and remove mail) and job_dirs (mkdir, write, rmdir)
+           script (shell loops that create, stat and remove 500 files on each node), and at 20 steps a second on
+           each node slow_churn, uploads (write, rename, read), spool (deliver, list and remove mail) and job_dirs
+           (mkdir, write, rmdir)
   apps     the patterns of applications on two nodes: ior_hard, shared_datafile, cached_readers, sqlite_readers,
            range_locks, logs, sessions, maildir and web_root
   dovecot  dovecot_maildir and dovecot_mdbox: Dovecot's IMAP server on two nodes, with one mailbox

@@ -198,12 +198,14 @@ class Forwarding(CtlCase):
 
     def test_locks_shows_the_mode_of_a_directory_and_its_reason(self):
         def modes(path):
-            return [(mode["path"], mode["sharing"], mode["reason"]) for mode in self.report("locks", path)["directories"]]
+            directories = self.report("locks", path)["directories"]
+            return [(mode["path"], mode["sharing"], mode["reason"]) for mode in directories]
 
         name = f"/{self._testMethodName}"
         with self.shared_directory() as paths:
             self.eventually([(name, "served", "forwarding is faster than moving the lock")], lambda: modes(paths["a"]))
-            self.assertRegex(self.ctl("locks", paths["b"] / "log").stdout, rf"SHARING +NODE.*\n\w+ +node-\w .* {name}\n")
+            table = self.ctl("locks", paths["b"] / "log").stdout
+            self.assertRegex(table, rf"SHARING +NODE.*\n\w+ +node-\w .* {name}\n")
         self.eventually(["moving"], lambda: [sharing for _, sharing, _ in modes(paths["c"])])
 
     def test_changes_take_effect_once_across_restarts(self):
