@@ -1,5 +1,5 @@
 /* Attribute leases of a serving node (docs/architecture/forwarding.md, "Attribute leases";
- * src/fs/cache/attribute_leases.h, src/fs/forward/lease_giver.h, leased_answers.h).
+ * src/fs/cache/forwarding/attribute_leases.h, src/fs/forward/lease_giver.h, leased_answers.h).
  *
  * Shows: after a change has returned, no node answers from a lease with the state before it (I6), and
  * a lease shows nothing that the death of the serving node could undo.

@@ -3,7 +3,7 @@
  *
  * Shows: a change that has returned success is stored exactly once, any other at most once, and none is
  * executed after its sender was fenced (I7). A change that a program on the serving node has seen is not
- * undone (src/fs/cache/forwarded_changes.h).
+ * undone (src/fs/cache/forwarding/forwarded_changes.h).
  * Abstraction: one append, which is buffered, then published by a step, then committed. A change of names
  * is the case in which the first two are one action. The request and the reply can be lost or late. Each
  * serving process may restart once, and each node may be fenced; the serving node then rejoins.

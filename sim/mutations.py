@@ -922,8 +922,8 @@ FORWARD_MUTATIONS = [
      "ETCFS_CHECK(d_.stream.wait_committed(std::max(step, inode->stored_by())));", "", "WhatASenderHasSeen"),
     ("forwarding: a change overtakes the sender's steps", "src/fs/forward/forwarder.cc",
      "!route || !commit_own_steps() ||", "!route ||", "ASendersEarlier"),
-    ("forwarding: the server's kernel caches names", "src/fs/kernel/reply_builder.cc",
-     "d_.cache.forwarding().is_served(fam.family) || ", "", "NeitherKernel"),
+    ("forwarding: the server's kernel caches names", "src/fs/cache/metadata_cache.h",
+     "forwarding_.is_served(f) || ", "", "NeitherKernel"),
     ("forwarding: a write of unknown outcome leaves no mark", "src/fs/rejoin/rejoin.cc",
      "file != Ino{}) note_lost(file, true);", "file != Ino{}) continue;", "NothingBuildsOn"),
     ("forwarding: a file is deleted without asking the senders", "src/fs/lifetime/inode_deleter.cc",
@@ -933,7 +933,7 @@ FORWARD_MUTATIONS = [
     ("forwarding: a close overtakes an inherited write", "src/fs/forward/forwarder.cc",
      "rt::now() < inherited_valid_until_", "false", "ACloseWaitsForAWrite"),
     ("forwarding: a moved name stays in the server's kernel", CHANGES,
-     " || KernelCoherence::may_cache_names(*dir)", "", "RemovingAName"),
+     " || ForwardingCoherence::may_cache_names(*dir)", "", "RemovingAName"),
     ("forwarding: a receipt is read beyond the lease", "src/fs/forward/forwarder.cc",
      "ETCFS_CHECK(d_.lease.wait());", "", "AScrubbedReceipt"),
     ("forwarding: a skipped change counts as a conflict", "src/fs/rejoin/step_replayer.cc",
@@ -953,7 +953,7 @@ FORWARD_MUTATIONS = [
     ("forwarding: a change of names has no receipt", CHANGES,
      "step.put(receipt_key(),", "if (false) step.put(receipt_key(),", "EveryChangeOfNamesTakes"),
     ("forwarding: a release waits for a name that its request blocks", "src/fs/kernel/cached_replies.cc",
-     "return d_.cache.forwarding().is_changing(directory);", "return false;", "AChangeDoesNotWait"),
+     "return d_.cache.is_blocked_by_peer(directory);", "return false;", "AChangeDoesNotWait"),
 ]
 add_directed(FORWARD_MUTATIONS, "scenario_test Forwarding")
 add_directed([

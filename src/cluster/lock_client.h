@@ -74,10 +74,10 @@ struct GrantData {
     std::optional<meta::RangeReply> reply;  // empty if etcd's reply was malformed
   };
   std::vector<Range> ranges;
-  bool partial = false;    // the grant covers more files than the reads were chosen for
-  bool requested = false;  // this node had to wait for another one
-  bool loan = false;       // the files are borrowed, or have come back from a borrower
-  std::string note;        // from the granting node's LockClient::annotate_grant()
+  bool partial = false;       // the grant covers more files than the reads were chosen for
+  bool requested = false;     // this node had to wait for another one
+  bool single_files = false;  // see LockRelease
+  std::string note;           // from the granting node's LockClient::annotate_grant()
 };
 
 // How a node uses a family that it holds.
@@ -95,14 +95,14 @@ struct GrantAnnotation {
 // A release in progress. It begins open: operations still run under `held`, while the client
 // invalidates what they have cached. From LockService::close() on, only `keep` is usable.
 struct LockRelease {
-  LockRelease(LockModes from, LockModes to, bool of_loan = false)
+  LockRelease(LockModes from, LockModes to, bool of_single_files = false)
       : held(std::move(from)),
         keep(std::move(to)),
         lowered(FileModes::combine(held.files, keep.files,
                                    [](LockMode had, LockMode kept) {
                                      return kept < had ? LockMode::kExclusive : LockMode::kNone;
                                    })),
-        loan(of_loan) {}
+        single_files(of_single_files) {}
 
   bool loses_names() const {
     return held.names != LockMode::kNone && keep.names == LockMode::kNone;
@@ -121,7 +121,8 @@ struct LockRelease {
   LockModes keep;
   FileModes withheld;  // see LockService::withhold()
   FileModes lowered;   // the files that are released or downgraded
-  const bool loan;     // a few files are lent or given back, and the lock record stays
+  // A few files move, and the lock record stays. Only loans do that, which no client need know.
+  const bool single_files;
   bool closed = false;
 };
 

@@ -25,8 +25,7 @@ std::shared_ptr<fs::EndedEpoch> ended_epoch_of(const Predecessor& before) {
   ended->legacy = before.fs;
   ended->locks_known = !before.incomplete;
   ended->steps = before.steps;
-  for (fs::Effect& effect : ended->legacy.effects)
-    if (!effect.is_forwarded()) effect = {.request = effect.request};
+  for (fs::Effect& effect : ended->legacy.effects) effect = effect.without_local_result();
   for (const fs::LegacyFile& file : before.fs.files)
     ended->writes.push_back({.step = fs::UncommittedWrites::kNever, .file = {.ino = file.ino}});
   return ended;

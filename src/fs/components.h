@@ -34,6 +34,7 @@
 #include "fs/handoff/file_revoker.h"
 #include "fs/handoff/lock_revoker.h"
 #include "fs/handoff/release_policy.h"
+#include "fs/kernel/forwarding_coherence.h"
 #include "fs/kernel/parts.h"
 #include "fs/lifecycle/lease_monitor.h"
 #include "fs/lifecycle/lifecycle.h"
@@ -127,7 +128,7 @@ struct Components : private FileHost {
   KernelParts kernel_parts{{d.keys, d.stream, d.membership, d.locks, d.kernel, d.memory, d.losses,
                             io, lifecycle, lease, sharing, cache, reader, opens, options},
                            retainer_files()};
-  KernelCoherence coherence{kernel_parts};
+  ForwardingCoherence coherence{kernel_parts};
 
   // load/
   FamilyAllocator family_numbers{{d.keys, reader, guarded, limits, damage}};

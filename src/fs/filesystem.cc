@@ -52,6 +52,7 @@ void Filesystem::retire(EndedEpoch& ended) {
 }
 
 void Filesystem::inherit(const Legacy& legacy) {
+  impl_->d.locks.inherit_loans(legacy.loans);
   impl_->recovery.inherit(legacy);
   impl_->forwarder.inherit(legacy.effects);
 }

@@ -45,6 +45,8 @@ struct Effect {
     return {request, Ino{}, written.v, id};
   }
   bool is_forwarded() const { return ino == Ino{} && value != 0; }
+  // What remains true if this node's uncommitted steps are lost.
+  Effect without_local_result() const { return is_forwarded() ? *this : Effect{.request = request}; }
   Ino written_elsewhere() const { return is_forwarded() && Ino{handle} != kNewKind ? Ino{handle} : Ino{}; }
 };
 

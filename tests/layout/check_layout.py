@@ -15,6 +15,7 @@
   locks      the lock service knows no filesystem schema, calls etcd only in its store, and has a pure policy
   fs order   the same order rule for the folders of src/fs; none of them includes the whole Filesystem
   kernel     the rest of src/fs reaches the kernel's caches only through kernel/coherence.h
+  forwarding at most 40 files outside the modules of forwarding and loans name them in their code
   bodies     the body of an operation knows neither the local kernel nor its requests and handles
   records    only Transaction writes or deletes the keys of inodes, entries and extents, and only src/fs/file
              stages changes of a record
@@ -102,6 +103,9 @@ LOCK_RULES = (
 MAX_LINES, MAX_TEST_LINES = 500, 1000
 MAX_SOURCES = 20
 MAX_CLASS_SOURCES = 3
+MAX_FORWARDING_USERS = 40
+FORWARDING_MODULE = re.compile(r"forward|routing/|sharing/|loan|lender|borrower|receipts")  # in the file's path
+FORWARDING_WORD = re.compile(r"(?i)forward(?!ingKv)(?:ed|er|ing|::)|loan|receipt")
 # A definition starts in the first column. The group is the outermost class of the function's name.
 MEMBER_DEFINITION = re.compile(r"^(?!\s)(?:[^=({\n]|\([^()\n]*\))*?\b([A-Z]\w*)(?:<[^<>\n]*>)?(?:::\w+)*"
                                r"::(?:~?\w+|operator[^(\n]+)\(", re.M)
@@ -141,7 +145,8 @@ def fs_order_violations(name: str, includes: list[str]) -> list[str]:
 def kernel_violations(name: str, includes: list[str], code: str) -> list[str]:
     if name.startswith("src/fs/kernel/") or name in KERNEL_WIRING:
         return []
-    found = [target for target in includes if target.startswith("fs/kernel/") and target not in KERNEL_HEADERS]
+    allowed = KERNEL_HEADERS + (("fs/kernel/forwarding_coherence.h",) if name.startswith("src/fs/forward/") else ())
+    found = [target for target in includes if target.startswith("fs/kernel/") and target not in allowed]
     if name.startswith("src/fs/"):
         found += re.findall(r"\b(?:KernelCache|KernelParts|PendingIo|FoundNames)\b", code)
     return [f"{name}: kernel: use KernelCoherence instead of {what}" for what in found]
@@ -193,6 +198,12 @@ def class_violations(sources: dict[str, str]) -> list[str]:
                 homes.setdefault(f"{namespace}::{owner}", set()).add(name)
     return [f"{owner}: classes: members in {len(names)} sources, at most {MAX_CLASS_SOURCES}: {' '.join(sorted(names))}"
             for owner, names in sorted(homes.items()) if len(names) > MAX_CLASS_SOURCES]
+
+
+def forwarding_users(sources: dict[str, str]) -> list[str]:
+    return [name for name, text in sorted(sources.items())
+            if name.startswith("src/") and not name.endswith("_test.cc") and not FORWARDING_MODULE.search(name)
+            and FORWARDING_WORD.search(strip_code(text))]
 
 
 def check_file(root, path, out):
@@ -259,6 +270,9 @@ def check(root):
             out.append(f"{folder.relative_to(root)}: folders: {len(sources)} sources, at most {MAX_SOURCES}")
     out += class_violations({path.relative_to(root).as_posix(): path.read_text(errors="replace")
                              for sources in folders.values() for path in sources})
+    users = forwarding_users({path.relative_to(root).as_posix(): path.read_text(errors="replace") for path in files})
+    if len(users) > MAX_FORWARDING_USERS:
+        out.append(f"src: forwarding: named in {len(users)} files, at most {MAX_FORWARDING_USERS}: {' '.join(users)}")
     return files, out
 
 
@@ -292,6 +306,7 @@ def self_test():
         "src/fs/data/a.cc": ('#include "fs/filesystem.h"\n', "fs order"),
         "src/fuse/a.cc": ('#include "fs/components.h"\n', "fs order"),
         "src/fs/data/b.cc": ('#include "fs/kernel/pending_io.h"\n', "kernel"),
+        "src/fs/data/d.cc": ('#include "fs/kernel/forwarding_coherence.h"\n', "kernel"),
         "src/fs/data/c.cc": ("KernelCache& kernel;\n", "kernel"),
         "src/fs/bodies/a.cc": ("void f(const Caller& caller);\n", "bodies"),
         "src/fs/odd/a.cc": ("\n", "fs order"),
@@ -324,6 +339,17 @@ def self_test():
         if found:
             sys.exit(f"self-test: {name} should pass, found {found}")
     self_test_classes()
+    self_test_forwarding()
+
+
+def self_test_forwarding():
+    most = {f"src/cluster/a{n}.h": "#pragma once\nbool forwarded;\n" for n in range(MAX_FORWARDING_USERS)}
+    for name, text, breaks in (("src/cluster/b.cc", "LoanClient* client;", True),
+                               ("src/cluster/b.cc", "f(std::forward<T>(x));  // a loan", False),
+                               ("src/cluster/lender.cc", "LoanClient* client;", False)):
+        found = check_files({**most, name: text})
+        if bool(found) != breaks:
+            sys.exit(f"self-test: {text!r} in {name} should {'break' if breaks else 'pass'}, found {found}")
 
 
 def self_test_classes():

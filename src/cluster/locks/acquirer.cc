@@ -293,7 +293,7 @@ Outcome Acquisition::adopt(const LockModes& inherited) {
   invalidate_view();
   if (reply.kind == ReplyKind::kFailed) return Outcome::kFailed;
   lock_.records().replace(borrowers_modes());
-  reply.data.loan = true;
+  reply.data.single_files = true;
   d_.on_acquired(lock_,
                  {.modes = borrowed, .data = std::move(reply.data), .inherited_loans = true});
   return Outcome::kAcquired;

@@ -68,7 +68,7 @@ bool LoanSteps::raise(FamilyLock& lock, const meta::Loans& gained, StepNo return
     if (reply.kind == LockStore::Reply::Kind::kFailed) return false;
     data = std::move(reply.data);
   }
-  data.loan = true;
+  data.single_files = true;
   note();
   d_.on_acquired(lock, {.modes = target, .data = std::move(data)});
   return true;

@@ -107,7 +107,7 @@ void FamilyLock::withhold(const FileModes& files) {
   const LockModes stalled{LockMode::kNone, intersect(held_.files, files)};
   const LockModes blocked = borrowing_ ? records_.main() : claimed();
   if (blocked == stalled && request().state() == OwnRequest::State::kNone) return;
-  release_->withhold(release_->loan ? held_.files : files);
+  release_->withhold(release_->single_files ? held_.files : files);
   notify();
 }
 
@@ -162,7 +162,7 @@ std::vector<FamilyLock*> LockTable::by_family(std::vector<FamilyLock*> locks) {
 
 void LockTable::acquire(FamilyLock& lock, const Acquired& acquired) {
   ETCFS_ASSERT(lock.record_state_.is(RecordState::kAcquiring));
-  if (acquired.data.loan) return set_held(lock, acquired.modes);
+  if (acquired.data.single_files) return set_held(lock, acquired.modes);
   if (lock.held_.names == LockMode::kExclusive && !lock.revocation_.is(RevocationState::kNone))
     lock.turn_.note_served(rt::now());  // or a stream of new files would starve the waiters
   else
@@ -174,8 +174,8 @@ void LockTable::acquire(FamilyLock& lock, const Acquired& acquired) {
 std::unique_ptr<LockRelease> LockTable::release(FamilyLock& lock) {
   ETCFS_ASSERT(lock.record_state_.is(RecordState::kReleasing));
   std::unique_ptr<LockRelease> done = std::move(lock.release_);
-  ETCFS_ASSERT(done && done->closed && (done->loan || lock.has_uncommitted_steps()));
-  if (!done->loan) {
+  ETCFS_ASSERT(done && done->closed && (done->single_files || lock.has_uncommitted_steps()));
+  if (!done->single_files) {
     lock.lending_.reset();
     if (done->keep.none()) lock.borrowing_.reset();
   }

@@ -92,9 +92,9 @@ class FamilyLock {
   // What operations may use: held() without the part that a release has closed.
   const LockModes& usable() const { return release_ && release_->closed ? release_->keep : held_; }
   const LockRelease* release() const { return release_.get(); }  // null if there is none
-  void begin_release(const LockModes& keep, bool loan = false) {
+  void begin_release(const LockModes& keep, bool single_files = false) {
     ETCFS_ASSERT(record_state_.is(RecordState::kReleasing) && held_.covers(keep));
-    release_ = std::make_unique<LockRelease>(held_, keep, loan);
+    release_ = std::make_unique<LockRelease>(held_, keep, single_files);
   }
   void close() {
     ETCFS_ASSERT(release_ && !release_->closed);

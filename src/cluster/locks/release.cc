@@ -61,7 +61,7 @@ Releaser::Released Releaser::release_once(FamilyLock& lock, const LockModes& wan
 std::optional<StepNo> Releaser::lower(FamilyLock& lock, const LockModes& keep,
                                       const std::function<void()>& note) {
   const FamilyLock::Change change(lock, RecordState::kReleasing);
-  lock.begin_release(keep, /*loan=*/true);
+  lock.begin_release(keep, /*single_files=*/true);
   std::vector<meta::Mutation> mutations = d_.client.prepare_release(lock.family(), *lock.release());
   if (d_.lifecycle.fenced()) return std::nullopt;
 

@@ -76,7 +76,7 @@ void ListRouter::publish(Family family, const LockRelease& release,
     const LockMode kept = keep.at(file.ino.index());
     if (have.at(file.ino.index()) != LockMode::kExclusive || kept == LockMode::kExclusive) continue;
     // The next user of a closed file borrows it, which is cheaper than a key.
-    const bool closed = release.loan && !d_.open_refs.is_open_here(file.ino);
+    const bool closed = release.single_files && !d_.open_refs.is_open_here(file.ino);
     const bool unused = file.list.empty() && (closed || rt::now() - file.last_used >= kLately);
     if (std::optional<meta::Mutation> put = mode_of(file).release(file, {kept, unused})) {
       out.push_back(std::move(*put));

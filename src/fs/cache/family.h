@@ -13,9 +13,9 @@
 #include <vector>
 
 #include "cluster/lock_client.h"
-#include "fs/cache/committed_view.h"
 #include "fs/cache/directory.h"
 #include "fs/cache/file_table.h"
+#include "fs/cache/forwarding/committed_view.h"
 #include "fs/cache/kernel_marks.h"
 #include "rt/rt.h"
 

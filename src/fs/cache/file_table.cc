@@ -23,7 +23,7 @@ cluster::FileModes outside(const cluster::FileModes& files) {
 std::vector<InodeRef> FileTable::concerned_by(const cluster::LockRelease& release) const {
   std::vector<InodeRef> files;
   const cluster::FileModes concerned =
-      release.loan ? release.lowered : merge(release.lowered, outside(release.keep.files));
+      release.single_files ? release.lowered : merge(release.lowered, outside(release.keep.files));
   for (const meta::FileRange& range : concerned.ranges())
     for (auto it = inodes_.lower_bound(range.first); it != inodes_.end() && it->first <= range.last;
          ++it)
@@ -43,10 +43,10 @@ void FileTable::note_moved(const cluster::FileModes& files, const cluster::FileM
   });
 }
 
-void FileTable::drop_moved(const cluster::LockRelease& loan) {
-  note_moved(loan.lowered, loan.keep.files);
-  for_each_index(loan.lowered, [&](std::uint32_t index) {
-    if (loan.keep.files.at(index) != cluster::LockMode::kNone) return;
+void FileTable::drop_moved(const cluster::LockRelease& release) {
+  note_moved(release.lowered, release.keep.files);
+  for_each_index(release.lowered, [&](std::uint32_t index) {
+    if (release.keep.files.at(index) != cluster::LockMode::kNone) return;
     inodes_.erase(index);
     tombstones_.erase(index);
   });

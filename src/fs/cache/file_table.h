@@ -77,7 +77,7 @@ class FileTable {
   void sweep_tombstones(StepNo committed);
   void forget(const InodeState& file, bool ends_loads);
   void keep_only(const cluster::FileModes& keep);
-  void drop_moved(const cluster::LockRelease& loan);
+  void drop_moved(const cluster::LockRelease& release);
 
   bool complete_ = false, trimmed_ = false;
   std::uint32_t last_load_ = 0;

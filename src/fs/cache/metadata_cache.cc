@@ -75,7 +75,7 @@ void MetadataCache::drop_files(FamilyState& fam, const LockRelease& release) {
   const auto goes = [&](Ino ino) { return keep.at(ino.index()) == LockMode::kNone; };
   for (const InodeRef& file : fam.files.concerned_by(release))
     if (goes(file->ino)) evict(*file);
-  if (release.loan)
+  if (release.single_files)
     fam.files.drop_moved(release);
   else
     fam.files.keep_only(keep);

@@ -10,10 +10,10 @@
 #include <utility>
 
 #include "cluster/lock_service.h"
-#include "fs/cache/attribute_leases.h"
 #include "fs/cache/family.h"
-#include "fs/cache/forwarded_changes.h"
-#include "fs/cache/forwarding_marks.h"
+#include "fs/cache/forwarding/attribute_leases.h"
+#include "fs/cache/forwarding/forwarded_changes.h"
+#include "fs/cache/forwarding/forwarding_marks.h"
 #include "fs/types.h"
 #include "meta/commit_stream.h"
 
@@ -54,6 +54,12 @@ class MetadataCache {
   bool is_releasing(Family f) const { return d_.locks.release_of(f) != nullptr; }
   ForwardingMarks& forwarding() { return forwarding_; }
   const ForwardingMarks& forwarding() const { return forwarding_; }
+  // Other nodes change the family through this one, and the kernel would not notice.
+  bool is_changed_by_peers(Family f) const {
+    return forwarding_.is_served(f) || uncommitted_.affect(f);
+  }
+  // A request that holds the kernel's lock on the directory waits for another node.
+  bool is_blocked_by_peer(Family f) const { return forwarding_.is_changing(f); }
   ForwardedChanges& uncommitted() { return uncommitted_; }
   ForwardedChanges::Times visible_times(const InodeState& dir) const {
     return uncommitted_.visible_times(dir, d_.stream.last_committed());

@@ -61,7 +61,7 @@ std::string Endpoint::answer_query(Family f, const FileModes& files) {
 
 void Endpoint::on_granted(Family f, const LockModes& before, const LockModes& now,
                           cluster::GrantData data) {
-  const bool loan = data.loan;
+  const bool loan = data.single_files;
   d_.leased.note_grant();
   if (loan) d_.locks.sharing().note_shared(f).end_switch(rt::now());
   d_.routes.note_grant(f, loan ? missing(before, now).files : FileModes(LockMode::kExclusive));
@@ -77,7 +77,7 @@ LockModes Endpoint::choose_keep(Family f, const LockModes& held, const LockModes
 }
 
 std::vector<meta::Mutation> Endpoint::prepare_release(Family f, const LockRelease& release) {
-  if (!release.loan) {
+  if (!release.single_files) {
     d_.services.note_release_begun(f);
     if (const Time leased = d_.cache.leases().end_in(f); rt::now() < leased)
       rt::sleep_until(leased);
@@ -87,7 +87,7 @@ std::vector<meta::Mutation> Endpoint::prepare_release(Family f, const LockReleas
 
 void Endpoint::on_released(Family f, const LockRelease& release) {
   FamilyLockClient::on_released(f, release);
-  if (!release.loan) d_.services.note_released(f);
+  if (!release.single_files) d_.services.note_released(f);
 }
 
 }  // namespace etcfs::fs::forward

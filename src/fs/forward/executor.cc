@@ -100,7 +100,7 @@ Result<void> Executor::admit() const {
 
 // The reply waits for the commits instead.
 Result<void> Executor::admit(Attempt& a) const {
-  a.see_forwarded_changes();
+  a.see_uncommitted();
   return admit();
 }
 
@@ -384,7 +384,7 @@ Result<Reply> Executor::write() {
   note_changed({});
   std::optional<StepNo> step;
   const bool readable = has_local_readers(file->ino);
-  const bool told = request->complete_for_sender(file, written.offset, resized, [&] {
+  const bool told = d_.kernel.complete_for_sender(*request, file, written.offset, resized, [&] {
     if (!step) step = store_write(file, *receipt);
     if (step) (void)d_.stream.wait_committed(*step);
     uncommitted_.front().admit_truncate();

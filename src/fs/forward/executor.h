@@ -24,7 +24,7 @@ namespace etcfs::fs::forward {
 class Executor {
  public:
   struct Deps {
-    KernelCoherence& kernel;
+    ForwardingCoherence& kernel;
     const meta::Keys& keys;
     const meta::Guard& guard;
     meta::CommitStream& stream;

@@ -73,7 +73,7 @@ Result<void> Executor::prepare_place(Attempt& a, const NameChange& change, Place
   const Result<const DirEntry*> entry = a.existing(*dir, place.name);
   if (!entry) return entry.error() == Reason::kNotFound ? Result<void>{} : entry.error();
   // A local rename may have brought a name with a timeout from another directory.
-  if (change.adds_name() || KernelCoherence::may_cache_names(*dir)) return kNeedsLock;
+  if (change.adds_name() || ForwardingCoherence::may_cache_names(*dir)) return kNeedsLock;
   const Ino ino = (*entry)->ino;
   if (!(*entry)->is_directory()) return prepare_file(a, ino);
   // Only the sender can write back the files below a directory before it gets a new name.

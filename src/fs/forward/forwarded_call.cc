@@ -60,7 +60,7 @@ std::optional<Entry> ForwardedCall::find_entry(KernelCoherence::Lookup& request,
   if (!found || !d_.lease.serving()) return std::nullopt;
   if (described) d_.registrations.note_told(ino, found->size);
   if (ino.family() != ino_.family()) d_.routes.note_found({ino_, name}, ino);
-  return request.reply_forwarded(*found);
+  return d_.kernel.reply_found(request, *found);
 }
 
 // A file that the kernel has been told of is still covered by the registration.

@@ -12,7 +12,7 @@
 #include "fs/bodies/lookup_body.h"
 #include "fs/bodies/name_body.h"
 #include "fs/forward/forwarder.h"
-#include "fs/kernel/coherence.h"
+#include "fs/kernel/forwarding_coherence.h"
 #include "fs/lifetime/file_opener.h"
 
 namespace etcfs::fs::forward {
@@ -23,7 +23,7 @@ using Forwarded = std::optional<Result<T>>;
 class ForwardedCall {
  public:
   struct Deps {
-    KernelCoherence& kernel;
+    ForwardingCoherence& kernel;
     cluster::LockService& locks;
     FileIo& io;
     const LeaseMonitor& lease;

@@ -42,7 +42,7 @@ Forwarded<std::size_t> ForwardedCall::write(const Caller& caller, Handle handle,
                                             KernelCoherence::Write& request,
                                             const WriteRequest& write) {
   if (!may_send(caller)) return std::nullopt;
-  request.prepare_forwarding();
+  ForwardingCoherence::before_sending(request);
   const auto* bytes = reinterpret_cast<const char*>(write.data.data());
   const Result<Forwarder::Outcome> outcome =
       change(caller, {.kind = Kind::kWrite,
@@ -56,7 +56,7 @@ Forwarded<std::size_t> ForwardedCall::write(const Caller& caller, Handle handle,
     d_.opens.note_discarded({ino_, Ino(ino_.family(), 0)});
   ETCFS_TRY(const Forwarder::Outcome reply, outcome);
   if (!reply) return std::nullopt;
-  request.complete_forwarded(reply->offset);
+  d_.kernel.after_sending(request, reply->offset);
   ETCFS_CHECK(finish(caller, ino_, handle, write.data.size()));
   return write.data.size();
 }

@@ -12,7 +12,7 @@
 #include <vector>
 
 #include "fs/cache/metadata_cache.h"
-#include "fs/kernel/coherence.h"
+#include "fs/kernel/forwarding_coherence.h"
 #include "fs/lifecycle/lifecycle.h"
 #include "fs/open/open_references.h"
 #include "fs/store/record_reader.h"
@@ -22,7 +22,7 @@ namespace etcfs::fs::forward {
 class Registrations {
  public:
   struct Deps {
-    KernelCoherence& kernel;
+    ForwardingCoherence& kernel;
     const meta::Keys& keys;
     const meta::Guard& guard;
     meta::CommitStream& stream;

@@ -21,7 +21,7 @@ namespace etcfs::fs::forward {
 class Services {
  public:
   struct Deps {
-    KernelCoherence& kernel;
+    ForwardingCoherence& kernel;
     const meta::Guard& guard;
     peer::Channel& channel;
     cluster::LockService& locks;

@@ -162,7 +162,7 @@ bool CachedReplies::expire_or_defer(Family directory, std::vector<std::string> n
     task();
   else
     d_.lifecycle.spawn(std::move(task));
-  const auto is_blocked = [&] { return d_.cache.forwarding().is_changing(directory); };
+  const auto is_blocked = [&] { return d_.cache.is_blocked_by_peer(directory); };
   while (!expiry->expired.wait_until(rt::now() + (is_blocked() ? Nanos{0} : patience))) {
     if (!d_.locks.awaited(directory) && !is_blocked()) continue;
     expiry->deferred = true;

@@ -348,55 +348,6 @@ void KernelCoherence::note_released(FamilyState& fam, const LockRelease& release
   k_.gate.end(fam);
 }
 
-// --- Forwarded operations, on the sender
-
-bool KernelCoherence::accept_forwarded(const Attr& attributes, Time asked_at) {
-  if (attributes.ino.is_directory()) return !could_reach_stale_names(attributes.ino);
-  return k_.sizes.refresh(attributes, asked_at);
-}
-
-bool KernelCoherence::only_checks_permissions() const {
-  const RequestContext* context = RequestContext::current();
-  return context && k_.d.kernel.only_checks_permissions(context->thread());
-}
-
-void KernelCoherence::note_forwarded_acl(Ino ino) { k_.copies.note_unlocked_acl(ino); }
-
-void KernelCoherence::note_forwarded_open(Ino file, std::optional<std::uint64_t> size) {
-  k_.sizes.note_opened(file, size);
-}
-
-void KernelCoherence::note_forwarded_size(const Attr& file) {
-  if (!file.ino.is_directory()) k_.sizes.note_told(file.ino, file.size);
-}
-
-void KernelCoherence::break_leases(Ino file, bool writes) {
-  if (k_.d.opens.open_by_user(file)) k_.d.kernel.break_leases(file, writes);
-}
-
-void KernelCoherence::retain_unlocked(std::vector<Ino> files) {
-  k_.retainer.protect_unlocked(std::move(files));
-}
-
-// --- On the node that executes them
-
-void KernelCoherence::before_forwarded_read(const InodeState& file, std::uint64_t offset,
-                                            std::uint64_t length) {
-  if (length > 0 && k_.d.opens.may_be_mapped_writable(file.ino) && k_.copies.may_have_pages(file))
-    k_.pages.invalidate_touched(file.ino, offset, length);
-}
-
-bool KernelCoherence::may_cache_names(const FamilyState& dir) {
-  return rt::now() < CachedReplies::names_until(dir);
-}
-
-// The kernel keeps its entry of the file, which must not count as a use.
-void KernelCoherence::before_forwarded_removal(Ino file) { k_.references.note_unlocked(file); }
-
-void KernelCoherence::after_forwarded_chmod(InodeState& directory) {
-  k_.copies.invalidate_acl(directory);
-}
-
 // --- The mount
 
 void KernelCoherence::run_retainer() { k_.retainer.run(); }

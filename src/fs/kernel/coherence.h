@@ -140,24 +140,6 @@ class KernelCoherence {
   void revoke(FamilyState& fam, const LockRelease& release, DirtyFiles& dirty);
   void note_released(FamilyState& fam, const LockRelease& release);
 
-  // Forwarded operations, on the sender. Their replies have no timeouts.
-  // Precedes the reply to a GETATTR that was sent at `asked_at`, and may block. False: the kernel's
-  // size may be wrong, and the caller asks again.
-  bool accept_forwarded(const Attr& attributes, Time asked_at);
-  bool only_checks_permissions() const;  // the thread that has sent the current request
-  void note_forwarded_acl(Ino ino);
-  // `size` is the kernel's, if that is known.
-  void note_forwarded_open(Ino file, std::optional<std::uint64_t> size);
-  void note_forwarded_size(const Attr& file);  // of an entry
-  void break_leases(Ino file, bool writes);
-  // Evicts the files from the kernel, and retains those that it uses. Blocks.
-  void retain_unlocked(std::vector<Ino> files);
-  // On the node that executes them. The first may block, under the caller's pin.
-  void before_forwarded_read(const InodeState& file, std::uint64_t offset, std::uint64_t length);
-  void before_forwarded_removal(Ino file);
-  void after_forwarded_chmod(InodeState& directory);  // which changes its ACL too
-  static bool may_cache_names(const FamilyState& dir);
-
   // The life of the mount. Both run_ members are background fibers.
   void run_retainer();
   void run_suspensions();
@@ -175,6 +157,8 @@ class KernelCoherence {
   void invalidate_inherited_pages();         // blocks
 
  private:
+  friend class ForwardingCoherence;
+
   KernelParts& k_;
 };
 
@@ -212,11 +196,10 @@ class KernelCoherence::Lookup {
   Entry reply(FamilyState& dir, const DirEntry& entry, const InodeRef& inode);
   // For a directory that another node holds: the reply has only its type, mode and owner.
   Entry reply_unlocked(FamilyState& dir, const DirEntry& entry, const meta::Inode& record);
-  // For a forwarded LOOKUP.
-  Entry reply_forwarded(const Attr& attributes);
   bool wait();
 
  private:
+  friend class ForwardingCoherence;
   using LookupStep = KernelCache::LookupStep;
   Entry finish(Entry reply);
 
@@ -300,7 +283,7 @@ class KernelCoherence::Read {
 class KernelCoherence::Write {
  public:
   Write(KernelCoherence& kernel, Ino ino, Handle handle, const WriteRequest& request);
-  // A write that another node has forwarded. It bypasses this kernel as a direct one does.
+  // A write of another node. It bypasses this kernel as a direct one does.
   Write(KernelCoherence& kernel, Ino ino, const WriteRequest& request);
   bool direct() const { return direct_; }
   std::uint64_t expected_offset() const { return expected_; }  // valid after is_ready()
@@ -318,17 +301,10 @@ class KernelCoherence::Write {
   Result<void> complete(const InodeRef& file, std::uint64_t stored_at);
   // Returns the reply to a write that cannot be stored.
   Result<std::size_t> refuse(const InodeRef& file, Reason cause);
-  // Replaces complete() for a write that another node has forwarded. The kernel writes no mapped
-  // page back during a truncate, so `on_stall` must let truncates of the file proceed.
-  // Returns whether the kernel may have learned the new size.
-  bool complete_for_sender(const InodeRef& file, std::uint64_t stored_at, bool resized,
-                           const std::function<void()>& on_stall);
-
-  // If this node forwards the write, these replace all that follows begin(). The first may block.
-  void prepare_forwarding();
-  void complete_forwarded(std::uint64_t stored_at);
 
  private:
+  friend class ForwardingCoherence;
+
   bool buffered() const { return !w_.mapped && !direct_; }
   std::uint64_t expected_end() const { return expected_ + w_.data.size(); }
   void hide_pages();

@@ -198,20 +198,6 @@ Result<std::size_t> KernelCoherence::Write::refuse(const InodeRef& file, Reason 
   return cause;
 }
 
-// Without the lock, the pages of a buffered write must not stay.
-void KernelCoherence::Write::prepare_forwarding() {
-  if (buffered() && !hidden_) hide_pages();
-}
-
-void KernelCoherence::Write::complete_forwarded(std::uint64_t stored_at) {
-  if (stored_at == w_.offset)
-    k_.sizes.note_grown(ino_, stored_at + w_.data.size());
-  else
-    k_.sizes.note_unknown(ino_);
-  // This node may have had the lock since, and the kernel applies the write to what it has cached.
-  if (k_.d.cache.file_lock(ino_) != LockMode::kNone) k_.d.kernel.invalidate_attributes(ino_);
-}
-
 KernelCoherence::Write::Write(KernelCoherence& kernel, Ino ino, const WriteRequest& request)
     : k_(kernel.k_),
       ino_(ino),
@@ -219,20 +205,5 @@ KernelCoherence::Write::Write(KernelCoherence& kernel, Ino ino, const WriteReque
       w_(request),
       direct_(true),
       transfer_(k_.d.opens, ino) {}
-
-// The kernel orders a local buffered write with local direct ones, but not with this one. Its pages
-// may have arrived after prepare().
-bool KernelCoherence::Write::complete_for_sender(const InodeRef& file, std::uint64_t stored_at,
-                                                 bool resized,
-                                                 const std::function<void()>& on_stall) {
-  if (resized) k_.sizes.note_unknown(ino_);
-  if (!k_.copies.may_have_pages(*file) && !k_.d.opens.has_cached_writers(ino_)) return false;
-  k_.pages.invalidate_touched(ino_, stored_at, w_.data.size(), on_stall);
-  // Any page may lead its reader beyond the old end. Without pages, the next READ teaches the size.
-  const bool refreshes = resized && k_.d.opens.is_open(ino_);
-  if (resized && !(refreshes && k_.sizes.refresh(file)))
-    k_.pages.invalidate_touched(ino_, 0, file->size(), on_stall);
-  return refreshes;
-}
 
 }  // namespace etcfs::fs

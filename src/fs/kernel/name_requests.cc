@@ -72,13 +72,6 @@ Entry KernelCoherence::Lookup::reply_unlocked(FamilyState& dir, const DirEntry& 
   return finish(reply);
 }
 
-Entry KernelCoherence::Lookup::reply_forwarded(const Attr& attributes) {
-  const InodeRef locked = k_.d.cache.find_locked(attributes.ino);
-  if (!attributes.ino.is_directory() && !(locked && locked->size() == attributes.size))
-    k_.sizes.note_told(attributes.ino, attributes.size);
-  return finish({attributes.ino, attributes});
-}
-
 Entry KernelCoherence::Lookup::finish(Entry reply) {
   // The kernel fails with ESTALE if it cannot move its entry of a directory at once. It never can
   // within a rename between two directories, or while another thread is in one.

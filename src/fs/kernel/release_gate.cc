@@ -60,7 +60,7 @@ void ReleaseGate::drain_reads(FamilyState& fam, const LockRelease& release, Dirt
     return std::ranges::none_of(d_.pending.all(PendingIo::kRead), in_flight);
   };
   // The READs of the family's other files would delay every loan.
-  if (release.loan && drained() && with_copies(leaving(fam, release)).empty()) return;
+  if (release.single_files && drained() && with_copies(leaving(fam, release)).empty()) return;
   ReadMarks& marks = fam.kernel.reads;
   marks.admit_until_ = rt::now() + kReadersTurn;
   for (;;) {
@@ -112,11 +112,12 @@ void ReleaseGate::finish_files(FamilyState& fam, const LockRelease& release, Dir
   std::vector<Ino> unlocked;
   for (const InodeRef& file : files.released) {
     d_.copies.invalidate_acl(*file);
-    if (!release.loan || !d_.cache.forwarding().is_registered(file->ino))
+    if (!release.single_files || !d_.cache.forwarding().is_registered(file->ino))
       unlocked.push_back(file->ino);
   }
   // Loans are frequent, and an eviction costs a switch to another thread.
-  if (release.loan) std::erase_if(unlocked, [this](Ino ino) { return !d_.retainer.may_use(ino); });
+  if (release.single_files)
+    std::erase_if(unlocked, [this](Ino ino) { return !d_.retainer.may_use(ino); });
   d_.retainer.protect_unlocked(std::move(unlocked));
   const std::vector<Ino> lost = dirty.finish(fam, release, files);
   if (!lost.empty()) d_.pages.invalidate(lost);

@@ -85,8 +85,7 @@ Nanos ReplyBuilder::attr_timeout(const FamilyState& fam) const {
 }
 
 Nanos ReplyBuilder::revocable_timeout(const FamilyState& fam) const {
-  if (d_.cache.forwarding().is_served(fam.family) || d_.cache.uncommitted().affect(fam.family))
-    return Nanos{0};
+  if (d_.cache.is_changed_by_peers(fam.family)) return Nanos{0};
   if (d_.cache.is_releasing(fam.family) || d_.stale_names.contains(fam.family)) return Nanos{0};
   return std::clamp(d_.membership.deadline() - rt::now() - kReplySlack, Nanos{0}, kMaxAttrTimeout);
 }

@@ -98,7 +98,7 @@ Result<void> OrphanReaper::reap(Ino ino) {
   ETCFS_CHECK(d_.stream.wait_room(meta::Work::kDeletion));
   for (bool refreshed = false;;) {
     Attempt a(d_.attempts);
-    a.see_forwarded_changes();
+    a.see_uncommitted();
     auto inode = a.owned_inode(ino);
     if (!inode && inode.error() == Reason::kRetry) {
       ETCFS_CHECK(a.satisfy());

@@ -65,7 +65,7 @@ void FamilyTrimmer::limit_files(std::size_t cached_inodes) {
 }
 
 void FamilyTrimmer::before_release(const FamilyState& fam, const LockRelease& release) {
-  if (release.loan || !d_.cache.has_many_files(fam)) return;
+  if (release.single_files || !d_.cache.has_many_files(fam)) return;
   // The kernel keeps the pages of a file that stays shared.
   const auto chosen = [&](const InodeState& file) {
     return release.keep.files.at(file.ino.index()) == LockMode::kNone ||

@@ -61,7 +61,7 @@ Result<bool> MetadataLoader::scan(Family f, Part FamilyState::*part, const std::
 void MetadataLoader::on_granted(Family f, const LockModes& before, const LockModes& now,
                                 cluster::GrantData data) {
   FamilyState& fam = d_.cache.family(f);
-  const bool loan = data.loan;
+  const bool single_files = data.single_files;
   const bool upgraded = before.names == LockMode::kShared && now.names == LockMode::kExclusive;
   if (upgraded || data.requested) fam.history.note_handed_over();
   FamilyContents contents = FamilyContents::from(std::move(data));
@@ -78,7 +78,7 @@ void MetadataLoader::on_granted(Family f, const LockModes& before, const LockMod
       });
   if (fresh.none()) return;
   const bool had_all = before.files.none() || fam.files.complete();
-  if (loan && !before.files.none() && !contents.inodes_more)
+  if (single_files && !before.files.none() && !contents.inodes_more)
     fam.files.note_moved(fresh, before.files);
   else
     fam.files.extend(had_all && !contents.inodes_more);

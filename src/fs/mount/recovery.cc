@@ -82,7 +82,6 @@ void Recovery::inherit_handles(const Legacy& legacy) {
 }
 
 void Recovery::inherit(const Legacy& legacy) {
-  d_.locks.inherit_loans(legacy.loans);
   d_.kernel.inherit(legacy);
   d_.reply_cache.inherit(legacy.effects);
   inherit_handles(legacy);

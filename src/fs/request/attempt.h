@@ -133,7 +133,7 @@ class Attempt {
   // The operation has had no effect yet, and its caller starts again after kRerouted.
   void allow_rerouting() { reroutable_ = true; }
   // By default, an operation waits for the commit of the forwarded changes that it would see.
-  void see_forwarded_changes() { sees_forwarded_ = true; }
+  void see_uncommitted() { sees_forwarded_ = true; }
   // A truncate does not wait for committed writes whose invalidation it may be blocking.
   void note_truncate() { truncates_ = true; }
   // Ends a change of names. For a forwarded one, `receipt` first adds to the step; it gets the

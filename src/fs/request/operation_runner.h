@@ -58,7 +58,7 @@ class OperationRunner {
       if (access != Access::kWriteback && !d_.lease.valid()) ETCFS_CHECK(d_.lease.wait());
       if (rt::cancelled()) return Reason::kInterrupted;
       Attempt attempt(d_.attempts, &progress);
-      if (access == Access::kWriteback) attempt.see_forwarded_changes();
+      if (access == Access::kWriteback) attempt.see_uncommitted();
       auto result = [&] {
         const rt::NoBlockScope atomic;
         return body(attempt);

@@ -72,7 +72,7 @@ void ExtentStore::commit(InodeState& inode, const Commit& commit) {
   FileData& data = *inode.data;
   data.extents.committing_ = true;  // a truncate that arrives meanwhile stays pending
   ExtentUpdate update(d_.records, d_.space, inode, ExtentUpdate::Pace::kYield, d_.max_changes);
-  update.carry_receipts(commit.round, commit.whole);
+  update.publish_write_set(commit.attachment);
   if (commit.truncate) data.truncate.commit([&](std::uint64_t size) { update.truncate(size); });
   update.apply(commit.changes, commit.size);
   const bool times_due = inode.has_unstored_times() &&

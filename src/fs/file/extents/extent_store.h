@@ -11,6 +11,7 @@
 #include "block/space.h"
 #include "fs/file/extents/extent_loader.h"
 #include "fs/file/extents/fragmented_ranges.h"
+#include "fs/file/extents/step_attachment.h"
 #include "fs/file/file_data.h"
 #include "fs/file/file_host.h"
 #include "fs/lifecycle/fanout.h"
@@ -30,9 +31,8 @@ class ExtentStore {
     bool truncate = false;               // first applies the PendingTruncate
     std::span<const MapChange> changes;  // sorted and disjoint
     std::uint64_t size = 0;
-    Nanos min_times_age{0};   // younger timestamps get no transaction of their own
-    std::uint64_t round = 0;  // of the write set, for the receipts of forwarded writes
-    bool whole = false;       // see WriteSet
+    Nanos min_times_age{0};  // younger timestamps get no transaction of their own
+    StepAttachment attachment{};
     bool only_moves = false;  // the defragmenter has made all the changes
   };
 

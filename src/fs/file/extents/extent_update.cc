@@ -72,10 +72,9 @@ ExtentUpdate::ExtentUpdate(const RecordStore& records, block::Space& space, Inod
   start_batch();
 }
 
-void ExtentUpdate::carry_receipts(std::uint64_t round, bool whole) {
-  round_ = round;
-  whole_ = whole;
-  max_ops_ -= inode_.data->receipts.count(round);
+void ExtentUpdate::publish_write_set(const StepAttachment& attachment) {
+  attachment_ = &attachment;
+  max_ops_ -= attachment.ops;
 }
 
 // --- Filling a batch
@@ -388,9 +387,9 @@ void ExtentUpdate::commit(std::uint64_t size, bool last) {
                    std::move(batch_.new_sum_blocks), unused_sum_blocks()});
   for (const MapChange& change : batch_.changes)
     if (!change.hole) space_.set_unwritten({change.device_block, change.blocks}, change.unwritten);
-  if (round_) inode_.data->receipts.stage(txn.step(), *round_, last && whole_ ? size : 0);
+  if (attachment_ && attachment_->add_to) attachment_->add_to(txn.step(), size, last);
   txn.commit();
-  if (round_) FileRecord(inode_).note_times_stored();  // only writeback makes a file clean
+  if (attachment_) FileRecord(inode_).note_times_stored();  // only writeback makes a file clean
   // These transactions only move extents between records, so a crash may end them at any point.
   // Like every change of a record they rewrite the inode, which the scrubber relies on.
   while (!unfinished.empty()) {

@@ -15,6 +15,7 @@
 
 #include "block/space.h"
 #include "fs/file/extents/record_layout.h"
+#include "fs/file/extents/step_attachment.h"
 #include "fs/file/file_data.h"
 #include "fs/store/transaction.h"
 
@@ -48,8 +49,8 @@ class ExtentUpdate {
                std::size_t max_changes);
 
   void keep_records() { balances_ = false; }  // no record is split
-  // The transactions publish a write set, and store the WriteReceipts that are due with it.
-  void carry_receipts(std::uint64_t round, bool whole);
+  // The transactions publish a write set. The caller keeps `attachment` alive.
+  void publish_write_set(const StepAttachment& attachment);
   void truncate(std::uint64_t new_size);
   // `changes` are sorted and disjoint. A change to a block's present location only sets its flags
   // and sums, unless the block is borrowed: then the caller has adopted it. The sum blocks of the
@@ -107,8 +108,7 @@ class ExtentUpdate {
   const Pace pace_;
   const std::size_t max_changes_, max_bytes_;
   std::size_t max_ops_;
-  std::optional<std::uint64_t> round_;
-  bool whole_ = false;
+  const StepAttachment* attachment_ = nullptr;  // null unless a write set is published
   Batch batch_;
   bool balances_;  // the filesystem has the feature `extent-ranges`
   const std::size_t new_extent_bytes_;

@@ -64,8 +64,15 @@ Result<void> WriteSetCommitter::commit(const InodeRef& inode, WriteSet& set, Nan
                                           ? UncommittedWrite::Kind::kUnrepeatable
                                           : UncommittedWrites::kind_of(data.receipts, set.round);
   if (incomplete || bounds.failed) data.receipts.defer(data.truncate.next_round());
-  d_.extents.commit(*inode, {bounds.truncates, changes, bounds.new_size, min_times_age, set.round,
-                             set.whole, only_moves(set.segments)});
+  const auto add_receipts = [&data, &set](meta::Step& step, std::uint64_t size, bool last) {
+    data.receipts.stage(step, set.round, last && set.whole ? size : 0);
+  };
+  d_.extents.commit(*inode, {bounds.truncates,
+                             changes,
+                             bounds.new_size,
+                             min_times_age,
+                             {data.receipts.count(set.round), add_receipts},
+                             only_moves(set.segments)});
   const bool reports_error = bounds.failed && !set.write_again;
   if (bounds.failed) data.truncate.defer();
   if (reports_error) {
