@@ -1,6 +1,8 @@
 // Costs of shared directories with the kernel's sequence of requests, in virtual time.
 #include <gtest/gtest.h>
 
+#include <algorithm>
+
 #include "sim/bench/workloads.h"
 #include "sim/host/tuning.h"
 
@@ -13,14 +15,18 @@ BenchResult measure_in(const std::string& mode, const BenchWorkload& workload) {
   return result;
 }
 
-TEST(SharingBench, PacedWorkNeedsNoHandoffOfItsDirectory) {
+TEST(SharingBench, PacedWorkCanBeServedWholeAndGetsTheFasterMode) {
   using enum BenchStep;
   for (const BenchStep step : {kChurn, kReplace, kDeliver, kLink, kAppend}) {
     const BenchWorkload workload{
         .nodes = 4, .mix = {step}, .pause = 20ms, .first_nodes_pause = 20ms};
-    const BenchResult result = measure_in("automatic", workload);
-    EXPECT_LE(result.handoffs, 0.05) << workload.describe();
-    EXPECT_LE(result.p99, 40ms) << workload.describe();
+    const BenchResult served = measure_in("forward", workload);
+    EXPECT_LE(served.handoffs, 0.05) << workload.describe();
+    const double best =
+        std::max(served.node_per_second, measure_in("move", workload).node_per_second);
+    const BenchResult chosen = measure_in("automatic", workload);
+    EXPECT_GE(chosen.node_per_second, 0.9 * best) << workload.describe();
+    EXPECT_LE(chosen.p99, 40ms) << workload.describe();
   }
 }
 
