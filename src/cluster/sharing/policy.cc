@@ -169,17 +169,26 @@ void SharingPolicy::complete(const FamilyHistory& h, LockNeed& need, const LockM
   }
 }
 
-// One handoff says nothing: a tree walk takes each of many families once.
+// A tree walk takes each of many families once, or twice from a node that no longer uses them.
 bool SharingPolicy::should_ask(const FamilyHistory& h, std::size_t waiters, std::size_t members,
                                Time now) const {
   if (t_.mode == SharingMode::kMove || h.service.holds_back(now)) return false;
   if (t_.mode == SharingMode::kForward) return true;
-  const bool shared = waiters > 1 || is_contended(h, now) || h.usage.waited > 0;
+  const bool shared =
+      waiters > 1 || (is_contended(h, now) && h.usage.requests > 0) || h.usage.waited > 0;
   return shared && now >= h.asked + t_.review * static_cast<std::int64_t>(members);
 }
 
-bool SharingPolicy::should_serve(std::span<const Sharer> nodes, const Latencies& latencies) const {
+bool SharingPolicy::should_serve(std::span<const Sharer> nodes, const Latencies& latencies,
+                                 Nanos age) const {
   if (t_.mode != SharingMode::kAutomatic) return t_.mode == SharingMode::kForward;
+  // Bursts first take turns until ModeCosts has measured those, or a slower service would last.
+  // A node that often syncs waits for commits in either mode.
+  const auto bursts = std::ranges::count_if(nodes, [&](const Sharer& node) {
+    const Usage& usage = node.usage;
+    return is_in_burst(t_, usage) && usage.syncs * t_.busy_requests < usage.requests;
+  });
+  if (bursts > 1 && age < t_.recent) return false;
   const Usage& own = nodes.front().usage;
   double gain = 0, waited = 0, longest = 0, exclusive = 0;
   for (const auto& [usage, conflicts] : nodes) {

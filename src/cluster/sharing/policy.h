@@ -61,7 +61,8 @@ class SharingPolicy {
   bool should_ask(const FamilyHistory& h, std::size_t waiters, std::size_t members, Time now) const;
   // Both compare the nodes' measurements of the two modes. For a node that has none of the other
   // mode, they estimate its cost. An old service doubts that estimate.
-  bool should_serve(std::span<const Sharer> nodes, const Latencies& latencies) const;
+  // `age` is that of the contention, or of the service.
+  bool should_serve(std::span<const Sharer> nodes, const Latencies& latencies, Nanos age) const;
   double gain_of_moving(std::span<const Sharer> nodes, const Latencies& latencies, Nanos age) const;
   // A service ends when the gains that it has forgone add up to this.
   Nanos switch_time(const Latencies& latencies) const;

@@ -111,21 +111,30 @@ TEST(Backoff, DoublesUpToItsLimitAndStartsOverAfterASuccess) {
 
 TEST(SharingPolicy, ServesPacedNodesAndLeavesTheLockToBursts) {
   const auto serves = [](const Sharer& each) {
-    return kPolicy.should_serve(std::vector(4, each), kUsualLatencies);
+    return kPolicy.should_serve(std::vector(4, each), kUsualLatencies, 2s);
   };
   EXPECT_TRUE(serves(paced(20ms, 20ms)));
   EXPECT_FALSE(serves(paced(20ms, 2ms)));         // less than a forwarded change takes
   EXPECT_FALSE(serves(paced(20ms, 100ms, 200)));  // one wait covers many changes
 }
 
+TEST(SharingPolicy, BurstsTakeTurnsUntilThoseAreMeasured) {
+  Sharer burst = paced(20ms, 800ms, 200);
+  burst.usage.other_speed = 2;
+  EXPECT_FALSE(kPolicy.should_serve(std::vector(4, burst), kUsualLatencies, 300ms));
+  EXPECT_TRUE(kPolicy.should_serve(std::vector(4, burst), kUsualLatencies, 2s));
+  EXPECT_TRUE(kPolicy.should_serve(std::vector(4, paced(20ms, 20ms)), kUsualLatencies, 300ms));
+}
+
 TEST(SharingPolicy, NeitherOneLongWaitNorABusyReaderGetsAService) {
   const Sharer waiting = paced(20ms, 20ms), undisturbed = paced(20ms, Nanos{0});
-  EXPECT_FALSE(kPolicy.should_serve(std::vector{undisturbed, paced(20ms, 200ms)}, kUsualLatencies));
+  EXPECT_FALSE(
+      kPolicy.should_serve(std::vector{undisturbed, paced(20ms, 200ms)}, kUsualLatencies, 2s));
   Sharer reader = waiting;
   reader.usage.requests *= 100;
   reader.usage.exclusive = 0;
   const std::vector nodes{waiting, waiting, reader};
-  EXPECT_FALSE(kPolicy.should_serve(nodes, kUsualLatencies));
+  EXPECT_FALSE(kPolicy.should_serve(nodes, kUsualLatencies, 2s));
   EXPECT_GT(kPolicy.gain_of_moving(nodes, kUsualLatencies, 1s), 1);
 }
 
@@ -143,7 +152,7 @@ TEST(SharingPolicy, AMeasurementOfTheOtherModeOverridesTheEstimate) {
   Sharer burst = paced(20ms, 800ms, 200), light = paced(20ms, 20ms);
   burst.usage.other_speed = light.usage.other_speed = 0.9;
   EXPECT_LT(kPolicy.gain_of_moving(std::vector(4, burst), kUsualLatencies, 1s), 0);
-  EXPECT_FALSE(kPolicy.should_serve(std::vector(4, light), kUsualLatencies));
+  EXPECT_FALSE(kPolicy.should_serve(std::vector(4, light), kUsualLatencies, 2s));
   burst.conflicts = 0;  // the other nodes have left
   EXPECT_GT(kPolicy.gain_of_moving(std::vector(4, burst), kUsualLatencies, 1s), 0);
 }
@@ -171,6 +180,8 @@ TEST(SharingPolicy, AsksNobodyAfterOneHandoffOrDuringABackoff) {
   EXPECT_FALSE(kPolicy.should_ask(h, 1, 4, kBegin));
   EXPECT_TRUE(kPolicy.should_ask(h, 2, 4, kBegin));
   h.note_handoff(kTuning, {}, kBegin + 1s);
+  EXPECT_FALSE(kPolicy.should_ask(h, 1, 4, kBegin + 1s));  // this node has not used the family
+  h.usage.requests = 1;
   EXPECT_TRUE(kPolicy.should_ask(h, 1, 4, kBegin + 1s));
   kPolicy.back_off(h, /*for_speed=*/false, kUsualLatencies, kBegin + 1s);
   EXPECT_FALSE(kPolicy.should_ask(h, 2, 4, kBegin + 1999ms));

@@ -36,7 +36,8 @@ void Negotiator::consider(Family family) {
       sharing_.note_shared(family).service.holds_back(rt::now()))
     return;
   std::optional<Cause> obstacle = declined ? Cause::kDeclined : d_.candidacy.obstacle(family);
-  if (!obstacle && !sharing_.policy().should_serve(nodes, d_.candidacy.latencies()))
+  const Nanos age = sharing_.policy().age_of_contention(sharing_.note_shared(family), rt::now());
+  if (!obstacle && !sharing_.policy().should_serve(nodes, d_.candidacy.latencies(), age))
     obstacle = Cause::kMovingIsFaster;
   if (obstacle) return d_.decisions.note(family, *obstacle);
   // A directory that is used together with another one needs the same serving node.
