@@ -16,8 +16,8 @@ All nodes run on this machine with default options. Needs root and a build. The 
            script (shell loops that create, stat and remove 500 files on each node), and at 20 steps a second on
            each node slow_churn, uploads (write, rename, read), spool (deliver, list and remove mail) and job_dirs
            (mkdir, write, rmdir)
-  apps     the patterns of applications on two nodes: ior_hard, shared_datafile, cached_readers, sqlite_readers,
-           range_locks, logs, sessions, maildir and web_root
+  apps     the patterns of applications on two nodes: ior_hard, shared_datafile, cached_readers, reopening_readers,
+           watched_image, sqlite_readers, range_locks, logs, sessions, maildir and web_root
   dovecot  dovecot_maildir and dovecot_mdbox: Dovecot's IMAP server on two nodes, with one mailbox
 
 The filesystems take turns at each workload. Handoffs, etcd commits, FUSE requests and requests between nodes are per

@@ -90,6 +90,41 @@ def cached_readers(site: Site, a: str, b: str) -> Rows:
             *(Client(reader, f"{top}/r", flags, pause_s=0.002) for top in (a, b))).as_independent()
 
 
+def reopening_readers(site: Site, a: str, b: str) -> Rows:
+    """Short-lived programs on both nodes open one file for reading and writing, and only read it."""
+    def reader(path: str) -> Step:
+        def step(n: int) -> None:
+            with open(path, "r+b", buffering=0) as file:
+                require(file.read(PAGE_BYTES) == b"x" * PAGE_BYTES, "a read returns wrong data")
+        return step
+
+    fill(f"{a}/r", 1)
+    yield "reopening_readers", 2, site.measure(
+        *(Client(reader, f"{top}/r", pause_s=0.002) for top in (a, b))).as_independent()
+
+
+def watched_image(site: Site, a: str, b: str) -> Rows:
+    """A reads a disk image that is in its page cache, and writes now and then. B asks for its size."""
+    def guest(path: str) -> Step:
+        fd, rng = os.open(path, os.O_RDWR), random.Random(path)
+        while os.read(fd, 1 << 20):
+            pass
+
+        def step(n: int) -> None:
+            for _ in range(100):
+                os.pread(fd, PAGE_BYTES, rng.randrange(PAGES_PER_NODE) * PAGE_BYTES)
+            if n % 10 == 0:
+                os.pwrite(fd, b"x" * PAGE_BYTES, 0)
+        return step
+
+    def watcher(path: str) -> Step:
+        return lambda n: os.stat(path)
+
+    fill(f"{a}/image", PAGES_PER_NODE * PAGE_BYTES >> 20)
+    yield "watched_image", 2, site.measure(
+        Client(guest, f"{a}/image"), Client(watcher, f"{b}/image", pause_s=0.25)).as_independent(counted=1)
+
+
 def sqlite_readers(site: Site, a: str, b: str) -> Rows:
     """SELECT by primary key on two connections, without a writer."""
     def reader(path: str) -> Step:
@@ -224,4 +259,5 @@ def run(work: Workload, site: Site) -> Rows:
 
 def jobs() -> list[Job]:
     return [Job("apps", work.__name__, 2, functools.partial(run, work)) for work in (
-        ior_hard, shared_datafile, cached_readers, sqlite_readers, range_locks, logs, sessions, maildir, web_root)]
+        ior_hard, shared_datafile, cached_readers, reopening_readers, watched_image, sqlite_readers, range_locks,
+        logs, sessions, maildir, web_root)]
