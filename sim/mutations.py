@@ -922,7 +922,7 @@ FORWARD_MUTATIONS = [
      "ETCFS_CHECK(d_.stream.wait_committed(std::max(step, inode->stored_by())));", "", "WhatASenderHasSeen"),
     ("forwarding: a change overtakes the sender's steps", "src/fs/forward/forwarder.cc",
      "!route || !commit_own_steps() ||", "!route ||", "ASendersEarlier"),
-    ("forwarding: the server's kernel caches names", "src/fs/cache/metadata_cache.h",
+    ("forwarding: the server's kernel caches names", "src/fs/cache/metadata_cache.cc",
      "forwarding_.is_served(f) || ", "", "NeitherKernel"),
     ("forwarding: a write of unknown outcome leaves no mark", "src/fs/rejoin/rejoin.cc",
      "file != Ino{}) note_lost(file, true);", "file != Ino{}) continue;", "NothingBuildsOn"),
@@ -942,6 +942,8 @@ FORWARD_MUTATIONS = [
      "awaits_forwarded(ino.family(), ino, truncates_) ||", "", "ALocalProgramSeesAnAppend"),
     ("forwarding: a local program sees an uncommitted name", "src/fs/request/attempt.cc",
      "if (sees_forwarded_ || !changes.affect(what...))", "if (true)", "ALocalProgramSeesAName"),
+    ("forwarding: rmdir sees an uncommitted name", "src/fs/request/attempt.cc",
+     "return !awaits_forwarded(family.family, family.family);", "return true;", "ADirectoryIsNotEmptyOnly"),
     ("forwarding: a directory shows uncommitted times", "src/fs/kernel/reply_builder.cc",
      "if (inode.is_dir()) d_.cache.hide_uncommitted(inode, reply.attr);", "", "TheDirectorysTimes"),
     ("forwarding: a listing shows uncommitted names", "src/fs/forward/executor.cc",
@@ -1075,6 +1077,10 @@ add_directed([
      "AListingShows"),
 ], "scenario_test LargeDirectory")
 add_directed([
+    ("cache: a slow release is not pruned", "src/fs/load/cache_evictor.cc",
+     "return now >= leaving.until;", "return true;", "TheKernelForgets"),
+], "scenario_test CacheBudget")
+add_directed([
     ("space: a recount defeats a claim", "src/block/space/arena_ownership.cc",
      "any_changed = any_changed || changed;", "", "ARecountDoesNot"),
     ("space: a claim merges nothing", "src/block/space/arena_ownership.cc",
@@ -1101,6 +1107,8 @@ class NotCaught(Exception):
 
 
 def mutated(file: str, old: str, new: str) -> str:
+    if file.endswith(".h"):
+        raise NotCaught(f"{file} is a header, and only a source can be mutated")
     text = (ROOT / file).read_text()
     if text.count(old) != 1:
         raise NotCaught(f"{file} contains this {text.count(old)} times, not once:\n{old}")

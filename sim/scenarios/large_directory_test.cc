@@ -257,5 +257,23 @@ TEST(LargeDirectory, ThePathOfAVolumeInItIsFoundPageByPage) {
   });
 }
 
+TEST(CacheBudget, TheKernelForgetsTheFilesOfASlowRelease) {
+  using Call = SimKernelCache::Call;
+  const auto configure = [](daemon::NodeConfig& config) { config.fs.cached_inodes = 1; };
+  scenario({.configure = configure}, [](Cluster& cluster) {
+    Mount& a = cluster.mount("a");
+    ASSERT_EQ(a.mkdir("d"), 0);
+    a.put("d/f", "data");
+    const Ino file = a.stat("d/f").ino;
+    a.kernel().on_call([](const Call& call) {
+      if (call.type != Call::Type::kPrune) rt::sleep_for(400ms);
+    });
+    rt::sleep_for(8s);
+    EXPECT_TRUE(std::ranges::any_of(a.kernel().calls(), [file](const Call& call) {
+      return call.type == Call::Type::kPrune && call.ino == file;
+    }));
+  });
+}
+
 }  // namespace
 }  // namespace etcfs::sim

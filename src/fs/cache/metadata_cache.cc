@@ -18,6 +18,10 @@ InodeRef MetadataCache::find_file(Ino ino) const {
   return fam ? fam->files.find(ino.index()) : nullptr;
 }
 
+bool MetadataCache::is_changed_by_peers(Family f) const {
+  return forwarding_.is_served(f) || uncommitted_.affect(f);
+}
+
 InodeRef MetadataCache::find_locked(Ino ino) const {
   if (!ino.is_directory()) return file_lock(ino) != LockMode::kNone ? find_file(ino) : nullptr;
   const FamilyState* fam = find_family(ino.family());

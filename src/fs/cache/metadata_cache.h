@@ -55,9 +55,7 @@ class MetadataCache {
   ForwardingMarks& forwarding() { return forwarding_; }
   const ForwardingMarks& forwarding() const { return forwarding_; }
   // Other nodes change the family through this one, and the kernel would not notice.
-  bool is_changed_by_peers(Family f) const {
-    return forwarding_.is_served(f) || uncommitted_.affect(f);
-  }
+  bool is_changed_by_peers(Family f) const;
   // A request that holds the kernel's lock on the directory waits for another node.
   bool is_blocked_by_peer(Family f) const { return forwarding_.is_changing(f); }
   ForwardedChanges& uncommitted() { return uncommitted_; }
