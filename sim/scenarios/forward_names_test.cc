@@ -1,6 +1,7 @@
 // The forwarded operations that involve more than one file of one directory.
 #include <sys/stat.h>
 
+#include "fs/forward/messages.h"
 #include "fs/lifecycle/request_context.h"
 #include "sim/fakes/sim_kernel_cache.h"
 #include "sim/scenarios/forward_fixture.h"
@@ -192,6 +193,27 @@ TEST(Forwarding, ADirectoryWithAnotherNodesFileIsNotRemoved) {
   });
 }
 
+TEST(Forwarding, ADirectoryIsNotEmptyOnlyOnceItsEntryHasCommitted) {
+  with_service([](Served& s) {
+    for (const char* name : {"log", "old", "probe"}) ASSERT_EQ(s.server->unlink(name), 0);
+    const auto remove = [&](const char* name) {
+      return s.server->call("rmdir", [&] { return s.server->fs().rmdir({}, kRootIno, name); });
+    };
+    rt::sleep_for(200ms);
+    ASSERT_EQ(remove("none"), ENOENT);  // takes the root's lock
+    ASSERT_EQ(s.server->syncfs(), 0);
+    s.server->kv().set_options({.latency_min = 8ms, .latency_max = 8ms});
+    const StepNo before = s.server->node().stream().last_appended();
+    rt::Group sender(rt::Runtime::current(), "sender");
+    sender.spawn([&] { EXPECT_EQ(s.sender->create("new", O_WRONLY), 0); });
+    while (s.server->node().stream().last_appended() == before) rt::sleep_for(100us);
+    EXPECT_EQ(remove("d"), ENOTEMPTY);
+    EXPECT_EQ(s.cluster.etcd().range({s.cluster.keys().dirent(s.directory, "new")}, {})->kvs.size(),
+              1U);
+    sender.wait();
+  });
+}
+
 TEST(Forwarding, ADirectorysAttributesChangeWithoutItsLock) {
   with_service([](Served& s) {
     const auto chmod = [&](const fs::Caller& caller) {
@@ -224,6 +246,9 @@ TEST(Forwarding, Release03FailsAJournaledOperationThatItCannotResolve) {
   const MemoryFile::Record record = fs::record_of(mkdir);
   EXPECT_EQ(record[1] | record[3], 0U);  // neither an inode nor an id: the result is lost
   EXPECT_EQ(mkdir.written_elsewhere(), Ino{});
+  const fs::NameChange mknod{.what = fs::NameChange::What::kMake, .inode = {.mode = S_IFREG}};
+  EXPECT_EQ(fs::forward::to_request(mknod, kRootIno, /*opens=*/false).kind,
+            fs::forward::Kind::kMake);
 }
 
 // The kernel holds the directory's lock during the request, so it cannot expire the cached name.

@@ -10,6 +10,8 @@ import os
 import pathlib
 import random
 import re
+import subprocess
+import sys
 import threading
 import time
 
@@ -192,6 +194,28 @@ class Forwarding(CtlCase):
                 os.unlink(paths[server] / "f")
                 self.assertFalse((paths[sender] / "f").exists())
                 time.sleep(PAUSE_S)
+            return self.metric(server, "served_directories") > 0
+
+        self.repeat_until_served(scenario)
+
+    def test_a_sender_reads_its_append_through_a_mapping(self):
+        script = """
+import mmap, os, sys
+fd = os.open(sys.argv[1], os.O_RDWR | os.O_APPEND)
+mapping = mmap.mmap(fd, 100_000)
+os.ftruncate(fd, 1)
+with open(sys.argv[2], "ab") as other:
+    other.write(b"b" * 9999)
+os.write(fd, b"A" * 5000)
+assert mapping[9999:10001] == b"bA"
+"""
+
+        def scenario(paths):
+            sender, _, server = sorted(self.nodes, key=lambda node: self.metric(node, "served_directories"))
+            for _ in range(5):
+                (paths[server] / "f").write_bytes(bytes(100_000))
+                subprocess.run([sys.executable, "-c", script, paths[sender] / "f", paths[server] / "f"], check=True)
+                (paths[server] / "f").unlink()
             return self.metric(server, "served_directories") > 0
 
         self.repeat_until_served(scenario)

@@ -98,9 +98,9 @@ Result<StepNo> EntryBody::rmdir(Attempt& a, const Identity& who, Place place) {
             a.named_or_substitute(*entry, place.parent, LockMode::kExclusive));
   if (!permissions::may_remove(who, dir->dir()->rec(), inode->rec())) return Reason::kPermission;
   ETCFS_CHECK(check_not_volume_root(*inode));
+  if (!a.any_entry(*victim)) return Reason::kRetry;
   // A damaged directory loses only its name; fsck reconnects its entries.
   if (victim->dir() && !victim->names.entries().empty()) return Reason::kNotEmpty;
-  if (!a.any_entry(*victim)) return Reason::kRetry;
   if (victim->dir()) d_.walks.note_removing(*victim);
   const WallTime when = wall_now();
   Transaction txn = d_.writer.begin();

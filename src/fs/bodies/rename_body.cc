@@ -92,8 +92,8 @@ class Rename {
       if (to_dir) {
         victim_ = a_.names(to_.entry->ino.family(), LockMode::kExclusive);
         if (!victim_) return Reason::kRetry;
-        if (!victim_->names.entries().empty()) return Reason::kNotEmpty;
         if (!a_.any_entry(*victim_)) return Reason::kRetry;
+        if (!victim_->names.entries().empty()) return Reason::kNotEmpty;
       }
     }
     if (cross()) ETCFS_CHECK(check_parents(dir));

@@ -335,12 +335,6 @@ bool Executor::may_write_at(const InodeState& file, std::uint64_t offset,
          FileIo::pending_receipts(file) < WriteReceipts::limit(d_.stream.limits().txn_ops);
 }
 
-// Their requests in progress do not wait for the commit of a forwarded write.
-bool Executor::has_local_readers(Ino file) const {
-  const OpenInfo* open = d_.opens.info(file);
-  return open && (open->user_handles > open->writers || open->read_writers > 0);
-}
-
 // Nothing has blocked since the write, so the journal gets this step together with the data.
 std::shared_ptr<WriteReceipt> Executor::accept_write(InodeState& file, std::uint64_t offset) {
   using State = meta::Receipt::State;
@@ -383,7 +377,8 @@ Result<Reply> Executor::write() {
   change_of(family_).files = {file->ino};
   note_changed({});
   std::optional<StepNo> step;
-  const bool readable = has_local_readers(file->ino);
+  // Their requests in progress do not wait for the commit of a forwarded write.
+  const bool readable = d_.opens.has_readers(file->ino);
   const bool told = d_.kernel.complete_for_sender(*request, file, written.offset, resized, [&] {
     if (!step) step = store_write(file, *receipt);
     if (step) (void)d_.stream.wait_committed(*step);

@@ -86,7 +86,6 @@ class Executor {
 
   Result<InodeRef> lock_for_write(KernelCoherence::Write& request);
   bool may_write_at(const InodeState& file, std::uint64_t offset, std::uint64_t expected) const;
-  bool has_local_readers(Ino file) const;
   std::shared_ptr<WriteReceipt> accept_write(InodeState& file, std::uint64_t offset);
   std::optional<StepNo> store_write(const InodeRef& pinned, WriteReceipt& receipt);
 

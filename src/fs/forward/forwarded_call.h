@@ -81,7 +81,8 @@ class ForwardedCall {
   std::optional<Attr> subdirectory(const Attr& found);
 
   Result<Forwarder::Outcome> change(const Caller& caller, Request request);
-  Result<Forwarder::Outcome> send_names(const Caller& caller, const NameChange& change);
+  Result<Forwarder::Outcome> send_names(const Caller& caller, const NameChange& change,
+                                        bool opens = false);
   bool prepare(const NameChange& change, Ino used, Request& request);
   bool store_files(Family family);
   // Follows a change that has taken effect.

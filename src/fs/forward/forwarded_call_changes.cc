@@ -42,6 +42,9 @@ Forwarded<std::size_t> ForwardedCall::write(const Caller& caller, Handle handle,
                                             KernelCoherence::Write& request,
                                             const WriteRequest& write) {
   if (!may_send(caller)) return std::nullopt;
+  // The kernel would not learn where the file ends, and a mapping of the new bytes raises SIGBUS.
+  if (write.append && d_.opens.has_readers(ino_) && !d_.forwarder.is_inherited(caller))
+    return std::nullopt;
   ForwardingCoherence::before_sending(request);
   const auto* bytes = reinterpret_cast<const char*>(write.data.data());
   const Result<Forwarder::Outcome> outcome =
@@ -110,9 +113,9 @@ bool ForwardedCall::prepare(const NameChange& change, Ino used, Request& request
   return d_.locks.release_now(family);
 }
 
-Result<Forwarder::Outcome> ForwardedCall::send_names(const Caller& caller,
-                                                     const NameChange& change) {
-  Request request = to_request(change, ino_);
+Result<Forwarder::Outcome> ForwardedCall::send_names(const Caller& caller, const NameChange& change,
+                                                     bool opens) {
+  Request request = to_request(change, ino_, opens);
   request.caller = to_message(caller);
   const ForwardingMarks::Change kernel_lock(d_.cache.forwarding(), ino_.family());
   if (d_.forwarder.is_inherited(caller)) return this->change(caller, std::move(request));
@@ -136,7 +139,7 @@ Result<Forwarder::Outcome> ForwardedCall::send_names(const Caller& caller,
 Forwarded<Created> ForwardedCall::create(const Caller& caller, const NameChange& change,
                                          int open_flags) {
   if (!d_.forwarder.is_inherited(caller) && !expect_entry()) return std::nullopt;
-  const Result<Forwarder::Outcome> reply = send_names(caller, change);
+  const Result<Forwarder::Outcome> reply = send_names(caller, change, /*opens=*/true);
   if (!reply || !*reply) expected_.reset();
   if (!reply) return reply.error();
   if (!*reply) return std::nullopt;

@@ -76,12 +76,12 @@ meta::Inode directory_record(const Attr& directory) {
   return rec;
 }
 
-// The changes that release 0.3 knows keep their kinds.
-Request to_request(const NameChange& change, Ino directory) {
+// The changes that release 0.3 forwards keep their kinds. A mknod is not among them.
+Request to_request(const NameChange& change, Ino directory, bool opens) {
   using What = NameChange::What;
   Request out{.name = std::string(change.place.name), .new_name = std::string(change.target.name)};
   if (change.what == What::kMake) {
-    out.kind = S_ISREG(change.inode.mode) ? Kind::kCreate : Kind::kMake;
+    out.kind = opens ? Kind::kCreate : Kind::kMake;
     out.mode = change.inode.mode;
     out.rdev = change.inode.rdev;
     out.data = change.inode.symlink;

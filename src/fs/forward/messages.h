@@ -33,7 +33,8 @@ Attr from_message(const meta::ForwardedAttributes& attributes);
 meta::Inode directory_record(const Attr& directory);  // as far as the attributes tell
 
 // `directory` is the one of the change's directories whose serving node gets the request.
-Request to_request(const NameChange& change, Ino directory);
+// `opens`: the change creates a file and opens it.
+Request to_request(const NameChange& change, Ino directory, bool opens);
 Result<NameChange> name_change_of(const Request& request);  // refers to the request's strings
 
 meta::ForwardedAttributeChange to_message(const SetAttr& set);

@@ -120,6 +120,10 @@ class OpenFileTable {
   const std::unordered_map<Handle, OpenFile>& handles() const { return handles_; }
   bool is_open(Ino ino) const { return inodes_.contains(ino); }
   bool open_by_user(Ino ino) const;
+  bool has_readers(Ino ino) const {  // only they can have a mapping
+    const OpenInfo* open = info(ino);
+    return open && (open->user_handles > open->writers || open->read_writers > 0);
+  }
   bool has_writers(Ino ino) const;
   bool may_be_mapped_writable(Ino ino) const;
   bool has_cached_writers(Ino ino) const {
