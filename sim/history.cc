@@ -54,7 +54,7 @@ void History::crashed(std::vector<Crash> crashes) {
     first.op.node = crashes.front().node;
     record->first_execution = &first;
   }
-  std::erase_if(under_way_, [](const Record* record) { return record->late; });
+  late_changes_ = std::erase_if(under_way_, [](const Record* record) { return record->late; }) > 0;
   events_.push_back({Event::Type::kCrash, nullptr, 0, std::move(crashes)});
 }
 

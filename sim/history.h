@@ -44,6 +44,7 @@ class History {
   void observe(std::function<void(const Record&)> observer) { observer_ = std::move(observer); }
   // Nodes may execute each other's changes; see Record.
   void allow_forwarding() { forwarding_ = true; }
+  bool has_late_changes() const { return late_changes_; }  // of the last crash
   // Numbers the operation. The reference stays valid.
   Record& call(Op op);
   void returned(Record& record, Outcome outcome, StepNo step);
@@ -85,7 +86,7 @@ class History {
   std::function<void(const Record&)> observer_;
   std::deque<Record> records_, first_executions_;
   std::set<Record*> under_way_;  // changes that may be forwarded
-  bool forwarding_ = false;
+  bool forwarding_ = false, late_changes_ = false;
   std::vector<Event> events_;
   std::uint64_t hash_ = 0xcbf29ce484222325ull;
   friend class Search;

@@ -13,6 +13,7 @@
 #include "check/image.h"
 #include "cluster/reservation_agent.h"
 #include "meta/schema/features.h"
+#include "peer/timing.h"
 #include "sim/host/mkfs.h"
 #include "sim/host/tuning.h"
 
@@ -604,7 +605,11 @@ void World::disturb() {
       kill_somewhere(victims);
       if (!drain()) return;
       const bool survivors = !running().empty();
-      if (survivors && below(2) == 0 && !recheck()) return;
+      if (survivors && below(2) == 0) {
+        // A dead node's forwarded change may take effect until its request expires.
+        if (history_.has_late_changes()) rt::sleep_for(peer::request_lifetime(victims.front()->ttl));
+        if (!recheck()) return;
+      }
       if (below(2) == 0) rt::sleep_for(Nanos(below(6'000'000'000)));
       for (Slot* slot : victims)
         if (!boot(*slot)) return;
