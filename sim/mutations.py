@@ -1079,6 +1079,8 @@ add_directed([
 add_directed([
     ("cache: a slow release is not pruned", "src/fs/load/cache_evictor.cc",
      "return now >= leaving.until;", "return true;", "TheKernelForgets"),
+    ("cache: a removed directory keeps its lock", "src/fs/load/cache_evictor.cc",
+     "d_.locks.release_idle(unused);", "", "NoLockOfARemoved"),
 ], "scenario_test CacheBudget")
 add_directed([
     ("space: a recount defeats a claim", "src/block/space/arena_ownership.cc",

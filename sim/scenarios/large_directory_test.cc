@@ -257,6 +257,19 @@ TEST(LargeDirectory, ThePathOfAVolumeInItIsFoundPageByPage) {
   });
 }
 
+TEST(CacheBudget, NoLockOfARemovedDirectoryStays) {
+  scenario({}, [](Cluster& cluster) {
+    Mount &a = cluster.mount("a"), &b = cluster.mount("b");
+    for (int round = 0; round < 20; ++round) {
+      ASSERT_EQ(a.mkdir("d"), 0);
+      ASSERT_EQ(b.list("d"), NameList{});
+      ASSERT_EQ(a.rmdir("d"), 0);
+    }
+    rt::sleep_for(3s);
+    for (Mount* mount : {&a, &b}) EXPECT_LE(mount->node().locks().held_families(), 1U);
+  });
+}
+
 TEST(CacheBudget, TheKernelForgetsTheFilesOfASlowRelease) {
   using Call = SimKernelCache::Call;
   const auto configure = [](daemon::NodeConfig& config) { config.fs.cached_inodes = 1; };

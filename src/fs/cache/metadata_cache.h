@@ -93,6 +93,8 @@ class MetadataCache {
   void deleted_by(Ino ino, StepNo step);
   void cancel_deletion(Ino ino);
   void delete_directory(FamilyState& fam);
+  // The families whose directory this node has removed, but whose lock it could not drop at once.
+  std::set<Family>& without_directory() { return without_directory_; }
 
   // Drops a file whose record etcd has. `ends_loads`: a load of all files may have passed it.
   void forget_file(FamilyState& fam, InodeState& file, bool ends_loads) {
@@ -122,7 +124,7 @@ class MetadataCache {
 
   const Deps d_;
   Families families_;
-  std::set<Family> large_;
+  std::set<Family> large_, without_directory_;
   std::size_t inode_count_ = 0;
   InodeRef root_;
   ForwardingMarks forwarding_;

@@ -49,6 +49,10 @@ LockModes ReleasePolicy::choose_keep(Family f, const LockModes& held, const Lock
   const FamilyState* fam = d_.cache.find_family(f);
   LockModes keep = most;
   if (!fam) return keep;
+  // The other node may be about to remove the directory, and would never ask for the rest.
+  if (held.names == LockMode::kShared && keep.names == LockMode::kNone &&
+      fam->files.all().empty() && fam->files.pinned_deletions().empty())
+    return {};
   // A node that will create files also needs the unused indices.
   if (asked.names == LockMode::kExclusive && fam->allocates_here()) {
     // Operations continue during the first part of a release. The files that they create stay here.

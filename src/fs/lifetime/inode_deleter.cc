@@ -75,6 +75,8 @@ void InodeDeleter::delete_directory(FamilyState& fam, Transaction& txn) {
     d_.prefetcher.note_dropped(fam);
     d_.locks.abandon(txn.step(), f);
     d_.cache.drop_family(f);
+  } else {
+    d_.cache.without_directory().insert(fam.family);
   }
 }
 

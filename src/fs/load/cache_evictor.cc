@@ -16,10 +16,23 @@ void CacheEvictor::prune_released() {
   if (!released.empty()) d_.kernel.prune(std::move(released));
 }
 
+// A family whose files have moved to other directories keeps its lock, and so their pages.
+void CacheEvictor::release_removed() {
+  std::vector<Family> unused;
+  std::erase_if(d_.cache.without_directory(), [&, now = rt::now()](Family family) {
+    const FamilyState* fam = d_.cache.find_family(family);
+    if (fam && (fam->pins.any() || now < fam->history.last_used() + kMinIdle)) return false;
+    if (fam && fam->files.all().empty()) unused.push_back(family);
+    return true;
+  });
+  d_.locks.release_idle(unused);
+}
+
 void CacheEvictor::run() {
   while (!d_.lifecycle.stopping()) {
     d_.lifecycle.wait_for_wakeup(200ms);
     prune_released();
+    release_removed();
     d_.retained.expire();
     while (d_.retained.free_some()) rt::yield_to_all();
     if (!d_.lifecycle.stopping()) d_.trimmer.limit_names();

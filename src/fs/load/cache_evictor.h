@@ -1,6 +1,6 @@
 // CacheEvictor: limits the number of cached inodes by releasing idle families, least recently used
 // first. It also asks the kernel to forget their inodes. If that is not enough, it trims large
-// families.
+// families. It also releases the empty families of removed directories.
 #pragma once
 
 #include <map>
@@ -43,6 +43,7 @@ class CacheEvictor {
     Time until;
   };
   void prune_released();
+  void release_removed();
 
   const Deps d_;
   std::map<Family, Leaving> leaving_;  // the families whose release was requested
