@@ -232,6 +232,17 @@ assert mapping[9999:10001] == b"bA"
             self.assertRegex(table, rf"SHARING +NODE.*\n\w+ +node-\w .* {name}\n")
         self.eventually(["moving"], lambda: [sharing for _, sharing, _ in modes(paths["c"])])
 
+    def test_locks_omits_the_mode_of_a_removed_directory(self):
+        def shown():
+            return [mode["ino"] for mode in self.report("locks", self.bed.mountpoint("a"))["directories"]]
+
+        with self.shared_directory() as paths:
+            ino = paths["a"].stat().st_ino
+            self.eventually(True, lambda: ino in shown())
+        (paths["a"] / "log").unlink()
+        paths["a"].rmdir()
+        self.eventually(False, lambda: ino in shown(), 5)
+
     def test_changes_take_effect_once_across_restarts(self):
         with self.shared_directory():
             for node in self.nodes * int(os.environ.get("ETCFS_ROUNDS") or 1):

@@ -1,7 +1,5 @@
 #include "ctl/inspect/directory_modes.h"
 
-#include <spdlog/fmt/fmt.h>
-
 #include <algorithm>
 #include <tuple>
 
@@ -45,7 +43,9 @@ Result<std::vector<DirectoryMode>> read_directory_modes(const Context& context, 
   ETCFS_TRY(const auto paths,
             paths_below(context, top.is_directory() ? top : kRootIno, directories));
   std::vector<DirectoryMode> out;
-  for (const auto& [ino, path] : paths) out.emplace_back(modes.at(ino)).path = path;
+  for (const auto& [ino, path] : paths)
+    if (!path.empty())  // or else the directory has been removed
+      out.emplace_back(modes.at(ino)).path = path;
   std::ranges::stable_sort(out, {}, &DirectoryMode::path);
   return out;
 }
@@ -54,8 +54,7 @@ std::string text_of(const std::vector<DirectoryMode>& modes) {
   if (modes.empty()) return {};
   Table table({"SHARING", "NODE", "REASON", "DIRECTORY"});
   for (const DirectoryMode& mode : modes)
-    table.row({name_of(mode), mode.node, mode.decision.reason,
-               mode.path.empty() ? fmt::format("(inode {})", mode.ino.v) : mode.path});
+    table.row({name_of(mode), mode.node, mode.decision.reason, mode.path});
   return "\n" + table.text();
 }
 

@@ -48,7 +48,7 @@ inline const char* text_of(Cause cause) {
     case Cause::kDiscardedChanges:
       return "the node has discarded changes of a file there";
     case Cause::kUnreachable:
-      return "the node reaches no other node's port";
+      return "the node has no connection to another node";
     case Cause::kUnable:
       break;
   }
@@ -59,10 +59,12 @@ class Decisions {
  public:
   std::function<void()> on_change;
 
-  void note(Family family, Cause cause) {
+  // `other` is the node that the cause speaks of, if that is known.
+  void note(Family family, Cause cause, const NodeName& other = {}) {
     const Ino directory(family, 0);
-    const meta::SharingDecision decision{cause <= Cause::kUsedTogether,
-                                         rt::Runtime::current().wall_now().sec, text_of(cause)};
+    const meta::SharingDecision decision{
+        cause <= Cause::kUsedTogether, rt::Runtime::current().wall_now().sec,
+        text_of(cause) + (other.empty() ? "" : " (" + other + ")")};
     const auto known = all().find(directory);
     if (known == all_.end() && all_.size() >= kMaxShown && !decision.served) return;
     // A repeated decision is published again only when it is about to expire.

@@ -25,17 +25,18 @@ void Negotiator::consider(Family family) {
     return d_.decisions.note(family, *obstacle);
   sharing_.note_shared(family).asked = rt::now();
   std::vector<cluster::Sharer> nodes{{d_.candidacy.own_usage(family)}};
-  bool declined = false;
+  NodeName declined;
   for (const auto& [node, reply] :
        d_.candidacy.broadcast({.kind = Kind::kAsk, .ino = Ino(family, 0)})) {
     const std::optional<cluster::Usage> usage = usage_of(reply.usage);
     if (usage) nodes.push_back({*usage});
-    declined = declined || (usage && reply.verdict == Verdict::kRefused);
+    if (usage && reply.verdict == Verdict::kRefused) declined = node;
   }
   if (is_taken(family) || d_.lifecycle.closed() ||
       sharing_.note_shared(family).service.holds_back(rt::now()))
     return;
-  std::optional<Cause> obstacle = declined ? Cause::kDeclined : d_.candidacy.obstacle(family);
+  if (!declined.empty()) return d_.decisions.note(family, Cause::kDeclined, declined);
+  std::optional<Cause> obstacle = d_.candidacy.obstacle(family);
   const Nanos age = sharing_.policy().age_of_contention(sharing_.note_shared(family), rt::now());
   if (!obstacle && !sharing_.policy().should_serve(nodes, d_.candidacy.latencies(), age))
     obstacle = Cause::kMovingIsFaster;
