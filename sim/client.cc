@@ -5,6 +5,7 @@
 
 #include <utility>
 
+#include "base/metrics.h"
 #include "fs/lifecycle/request_context.h"
 
 namespace etcfs::sim {
@@ -76,6 +77,7 @@ std::optional<Outcome> Client::run(Op op) {
     if (d_.use_cache && ModelFs::changes_names(record.op))
       lock =
           std::make_unique<SimKernelCache::DirectoryLock>(d_.kernel, record.op.ino, record.op.ino2);
+    const std::uint64_t unanswered = metrics::value(metrics::Counter::kForwardedUnknown);
     {
       Changing changing(d_.kernel, record.op, is_direct(record.op.ino));
       drops_ = d_.kernel.drops(record.op.ino);
@@ -90,6 +92,10 @@ std::optional<Outcome> Client::run(Op op) {
       return std::nullopt;
     }
     learn(record.op, *out);
+    // After a lost reply, the sender reads the attributes later than the change has taken effect.
+    if (record.forwarded && ModelFs::changes_tree(record.op) &&
+        metrics::value(metrics::Counter::kForwardedUnknown) != unanswered)
+      out->attr.reset();
   }
   if (d_.over()) {
     alive_ = false;
