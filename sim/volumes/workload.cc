@@ -258,14 +258,21 @@ class Workload {
     judge("read a snapshot", error, snapshot.doomed || snapshot.volume->doomed, {});
   }
 
+  // Until its fence is complete, such a host may own all arenas with free blocks.
+  bool has_dead_host() {
+    for (std::size_t n = 0; n < bed_.hosts(); ++n)
+      if (!bed_.host(n).up()) return true;
+    return false;
+  }
+
   void judge(const std::string& what, int error, const bool& doomed,
              std::initializer_list<int> allowed) {
     if (error == kDeviceError) report_.faults["EIO"]++;
     if (error == kRolledBack) report_.faults["refused by a rollback"]++;
     if (is_explained(error)) return;
     report_.faults[error == 0 ? what : strerrorname_np(error)]++;
-    if (error == 0 || (error == ENOSPC && scarce_) || std::ranges::count(allowed, error) > 0 ||
-        (doomed && (error == ENOENT || error == ESTALE)))
+    if (error == 0 || (error == ENOSPC && (scarce_ || has_dead_host())) ||
+        std::ranges::count(allowed, error) > 0 || (doomed && (error == ENOENT || error == ESTALE)))
       return;
     bed_.cluster().require(error, what + " (last message: " + bed_.last_message() + ")");
   }
