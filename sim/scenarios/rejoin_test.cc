@@ -546,7 +546,7 @@ TEST(Rejoin, ALostLockCoversItsHoldersTheirDescendantsAndUnidentifiedWriters) {
     const Pid receiver = p.fork();
     p.cut();
     p.write_as(holder, "e/before");
-    p.a.processes().note_open(receiver, p.lock_as(holder, "d/lock", kWholeFlock).handle);
+    p.a.processes().pass_descriptor(receiver, p.lock_as(holder, "d/lock", kWholeFlock).handle);
     p.write_as(holder, "e/holder");
     p.write_as(grandchild, "e/grandchild");
     p.a.processes().exit(grandchild);
@@ -653,7 +653,7 @@ TEST(Rejoin, AnUnknownOpenerMayBeAnyWriter) {
       LockRequest own = request;
       own.pid = shell;
       EXPECT_EQ(p.a.lock(p.lock, own), 0);  // unidentified, as after a reload
-      p.a.processes().note_open(p.fork(shell), p.lock.handle);
+      p.a.processes().pass_descriptor(p.fork(shell), p.lock.handle);
       p.cut();
       p.write_as(shell, "d/data");
       p.a.processes().exit(shell);

@@ -25,6 +25,10 @@ class SimProcesses final : public fs::Processes {
   }
   void exit(Pid pid) { all_.erase(pid); }  // sends no request
   void note_open(Pid pid, fs::Handle handle) {
+    for (auto& [other, entry] : all_) entry.handles.erase(handle);  // a rejoin reuses closed ones
+    pass_descriptor(pid, handle);
+  }
+  void pass_descriptor(Pid pid, fs::Handle handle) {
     if (all_.contains(pid)) all_.at(pid).handles.insert(handle);
   }
   bool is_stopped(Pid pid) const { return stopped_.contains(pid); }

@@ -38,6 +38,8 @@ set_property(TEST e2e.chaos_agent APPEND PROPERTY ENVIRONMENT
 
 # The fuzzer drops the kernel's caches, and the others count on what is cached.
 set_tests_properties(e2e.fuzz PROPERTIES RUN_SERIAL TRUE)
+# It counts the inodes of all FUSE mounts on the host.
+set_tests_properties(e2e.inode_budget PROPERTIES RUN_SERIAL TRUE)
 
 etcfs_test_needs(e2e.csi etcfs-csi)
 etcfs_test_needs(e2e.csi_store e2e_csi_store)

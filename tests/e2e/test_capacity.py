@@ -42,12 +42,14 @@ class Capacity(CtlCase):
                    if not key.startswith("ballast/"))
 
     def resident_mib(self):
-        status = pathlib.Path(f"/proc/{self.bed.serving('a')}/status").read_text()
-        return int(re.findall(r"RssAnon:\s*(\d+)", status)[0]) / 1024
+        """Omits the I/O buffers, which have huge pages (flag hg) and grow with the writes that are in flight."""
+        smaps = pathlib.Path(f"/proc/{self.bed.serving('a')}/smaps").read_text()
+        mappings = re.findall(r"^Anonymous:\s*(\d+).*?^VmFlags:([^\n]*)", smaps, re.M | re.S)
+        return sum(int(kib) for kib, flags in mappings if "hg" not in flags.split()) / 1024
 
     def test_space_costs_under_5000_bytes_per_gib_and_little_memory(self):
         self.format()
-        self.allocate("first", 32 * GIB)  # the daemon's buffers grow once
+        self.allocate("first", 32 * GIB)  # the daemon's heap grows once
         before, memory = self.stored_bytes(), self.resident_mib()
         self.allocate("f", 256 * GIB)
         self.assertLess(self.stored_bytes() - before, 256 * 5000)
