@@ -258,21 +258,14 @@ class Workload {
     judge("read a snapshot", error, snapshot.doomed || snapshot.volume->doomed, {});
   }
 
-  // Until its fence is complete, such a host may own all arenas with free blocks.
-  bool has_dead_host() {
-    for (std::size_t n = 0; n < bed_.hosts(); ++n)
-      if (!bed_.host(n).up()) return true;
-    return false;
-  }
-
   void judge(const std::string& what, int error, const bool& doomed,
              std::initializer_list<int> allowed) {
     if (error == kDeviceError) report_.faults["EIO"]++;
     if (error == kRolledBack) report_.faults["refused by a rollback"]++;
     if (is_explained(error)) return;
     report_.faults[error == 0 ? what : strerrorname_np(error)]++;
-    if (error == 0 || (error == ENOSPC && (scarce_ || has_dead_host())) ||
-        std::ranges::count(allowed, error) > 0 || (doomed && (error == ENOENT || error == ESTALE)))
+    if (error == 0 || (error == ENOSPC && scarce_) || std::ranges::count(allowed, error) > 0 ||
+        (doomed && (error == ENOENT || error == ESTALE)))
       return;
     bed_.cluster().require(error, what + " (last message: " + bed_.last_message() + ")");
   }
@@ -380,9 +373,7 @@ bool run_step(VolumeBed& bed, Request request, Fault fault, unsigned transaction
   Trap trap(bed, actor, peer, fault, transaction);
   const int error = send_request(bed, request, volume, snapshot, clone);
   const bool takes_snapshot = request == Request::kSnapshot || request == Request::kRollBack;
-  // The dead peer may own the only arena.
-  const bool excused = is_explained(error) || (takes_snapshot && error == EBUSY) ||
-                       (fault == Fault::kPeerCrash && error == ENOSPC);
+  const bool excused = is_explained(error) || (takes_snapshot && error == EBUSY);
   if (!excused) cluster.require(error, "the request (" + bed.last_message() + ")");
   bed.await("the jobs of the request", no_jobs);
   const bool injected = trap.finish();
