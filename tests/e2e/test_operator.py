@@ -96,6 +96,9 @@ class Operator(CtlCase):
             self.assertEqual([], self.locks("posix", self.a, "--contended"))
         self.assertEqual(0, waiter.wait())
         self.refused("no file /missing", "locks", self.a / "missing")
+        (self.a / "dangling").symlink_to("missing")
+        testbed.syncfs(self.a)
+        self.refused("dangling is a symbolic link that cannot be followed", "locks", self.a / "dangling")
 
     def test_locks_names_the_node_that_blocks_a_path(self):
         point = self.bed.mount("slow", "--ttl", "120")

@@ -233,8 +233,7 @@ Result<Ino> find_argument(const Context& context) {
   if (ino || ino.error() != Reason::kNotFound) return ino;
   // Only the mount knows symbolic links and names that are not committed yet.
   const auto target = stat_argument(context.common);
-  if (!target || target->st_dev != makedev(top.stx_dev_major, top.stx_dev_minor))
-    return Reason::kNotFound;
+  if (!target || target->st_dev != makedev(top.stx_dev_major, top.stx_dev_minor)) return ino;
   return Ino(target->st_ino);
 }
 
@@ -360,8 +359,9 @@ int list_locks(const Context& context, bool only_contended) {
   if (const int status = context.require_filesystem()) return status;
   const auto top = find_argument(context);
   if (!top && top.error() == Reason::kNotFound)
-    return context.fail(
-        fmt::format("no file {} in {}", path_argument(context.common), context.common.fs_name));
+    return context.fail(fmt::format(
+        "no file {} in {}{}", path_argument(context.common), context.common.fs_name,
+        top.failure().has_message() ? ": " + top.message() + " that cannot be followed" : ""));
   const Result<std::string> text = top ? report(context, *top, only_contended) : top.error();
   if (!text) return context.fail_etcd(text.error());
   context.out << *text;

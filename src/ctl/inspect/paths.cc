@@ -44,7 +44,8 @@ Result<Ino> resolve_path(const Context& context, Ino from, const std::string& pa
     }
     ETCFS_TRY(const std::string value, value_of(context, context.keys.dirent(from, name)));
     ETCFS_TRY(const meta::Dirent entry, meta::decode_dirent(value));
-    if (entry.type == DT_LNK) return Reason::kNotFound;
+    if (entry.type == DT_LNK)
+      return Err(Reason::kNotFound, fmt::format("{} is a symbolic link", name));
     from = entry.ino;
   }
   return from;
