@@ -5,7 +5,6 @@
 
 #include <utility>
 
-#include "base/metrics.h"
 #include "fs/lifecycle/request_context.h"
 
 namespace etcfs::sim {
@@ -77,7 +76,7 @@ std::optional<Outcome> Client::run(Op op) {
     if (d_.use_cache && ModelFs::changes_names(record.op))
       lock =
           std::make_unique<SimKernelCache::DirectoryLock>(d_.kernel, record.op.ino, record.op.ino2);
-    const std::uint64_t unanswered = metrics::value(metrics::Counter::kForwardedUnknown);
+    const std::uint64_t unanswered = d_.daemon->fs().stats().unanswered_changes;
     {
       Changing changing(d_.kernel, record.op, is_direct(record.op.ino));
       drops_ = d_.kernel.drops(record.op.ino);
@@ -94,7 +93,7 @@ std::optional<Outcome> Client::run(Op op) {
     learn(record.op, *out);
     // After a lost reply, the sender reads the attributes later than the change has taken effect.
     if (record.forwarded && ModelFs::changes_tree(record.op) &&
-        metrics::value(metrics::Counter::kForwardedUnknown) != unanswered)
+        d_.daemon->fs().stats().unanswered_changes != unanswered)
       out->attr.reset();
   }
   if (d_.over()) {

@@ -26,8 +26,6 @@ constexpr std::array kStepNames{"churn",   "create", "stat",   "read",    "repla
                                 "deliver", "job",    "link",   "copy"};
 static_assert(kStepNames.size() == static_cast<std::size_t>(BenchStep::kCount));
 
-double seconds_of(Nanos time) { return std::chrono::duration<double>(time).count(); }
-
 std::string directory_name(std::uint64_t number) { return fmt::format("top/d{}", number); }
 
 class Steps {
@@ -212,7 +210,6 @@ class Sitting {
     for (const Host& node : nodes_) {
       sum.handoffs += static_cast<double>(node.mount->node().locks().counters().releases);
       sum.commits += static_cast<double>(node.mount->node().stream().counters().transactions);
-      sum.requests += static_cast<double>(node.mount->fs().stats().operations);
     }
     return sum;
   }
@@ -223,13 +220,12 @@ class Sitting {
     double logarithms = 0;
     for (const Host& node : nodes_) logarithms += std::log(std::max(node.steps, 1U));
     std::ranges::sort(durations_);
-    return {.per_second = steps / seconds_of(time),
-            .node_per_second = std::exp(logarithms / w_.nodes) / seconds_of(time),
+    return {.per_second = steps / in_seconds(time),
+            .node_per_second = std::exp(logarithms / w_.nodes) / in_seconds(time),
             .p99 = durations_.at(durations_.size() * 99 / 100),
             .handoffs = (after.handoffs - before.handoffs) / steps,
             .commits = (after.commits - before.commits) / steps,
-            .round_trips = (after.round_trips - before.round_trips) / steps,
-            .requests = (after.requests - before.requests) / steps};
+            .round_trips = (after.round_trips - before.round_trips) / steps};
   }
 
   Cluster& cluster_;
@@ -251,7 +247,7 @@ BenchWorkload BenchWorkload::draw(std::uint64_t seed) {
   const auto between = [&](Nanos least, Nanos most) {  // each order of magnitude is as likely
     const double part = static_cast<double>(random.below(1000)) / 999;
     return std::chrono::duration_cast<Nanos>(least *
-                                             std::pow(seconds_of(most) / seconds_of(least), part));
+                                             std::pow(in_seconds(most) / in_seconds(least), part));
   };
   const auto pause = [&] { return random.below(6) == 0 ? Nanos{} : between(300us, 100ms); };
   BenchWorkload w{.seed = seed,
@@ -273,8 +269,8 @@ std::string BenchWorkload::describe() const {
     if (const auto weight = std::ranges::count(mix, static_cast<BenchStep>(step)))
       steps += fmt::format(" {}:{}", kStepNames.at(step), weight);
   return fmt::format("{}x{} in {}, pause {:.1f}/{:.1f} ms, commit {:.1f} ms,{}", nodes, processes,
-                     directories, seconds_of(first_nodes_pause) * 1000, seconds_of(pause) * 1000,
-                     seconds_of(commit) * 1000, steps);
+                     directories, in_seconds(first_nodes_pause) * 1000, in_seconds(pause) * 1000,
+                     in_seconds(commit) * 1000, steps);
 }
 
 BenchResult measure(const BenchWorkload& workload,

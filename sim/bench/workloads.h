@@ -44,7 +44,7 @@ struct BenchResult {
   double node_per_second =
       0;  // the geometric mean over the nodes, so that starving one does not pay
   Nanos p99{};
-  double handoffs = 0, commits = 0, round_trips = 0, requests = 0;  // per step
+  double handoffs = 0, commits = 0, round_trips = 0;  // per step
   std::string failure;
 };
 

@@ -20,6 +20,8 @@ using std::chrono_literals::operator""ms;
 using std::chrono_literals::operator""s;
 using std::chrono_literals::operator""us;
 
+constexpr double in_seconds(Nanos time) { return std::chrono::duration<double>(time).count(); }
+
 // Boot-time clock (CLOCK_BOOTTIME in the daemon, virtual in the simulator). Never compared across
 // hosts.
 struct BootClock {

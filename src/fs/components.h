@@ -258,7 +258,7 @@ struct Components : private FileHost {
   LinkOps link_ops{{coherence, name_body, reply_cache, runner, barriers, router}};
   LookupOps lookup_ops{{coherence, lookup_body, runner, router}};
   ListingOps listing_ops{
-      {coherence, listing_body, cache, runner, mount_point, opener, anchors, opens, router}};
+      {coherence, listing_body, cache, runner, mount_point, opener, anchors, router}};
 
   // rejoin/
   HolderStopper stopper{{options.processes, opens, advisory, options.stop_lock_holders}};

@@ -438,7 +438,7 @@ Result<void> Filesystem::repair_manifest(SnapshotId id) { return volumes_->repai
 
 Filesystem::Stats Filesystem::stats() const {
   return {impl_->cache.inode_count(), impl_->cache.families().size(), impl_->io.dirty_bytes(),
-          impl_->runner.operations(), impl_->forwarder.changes_sent()};
+          impl_->runner.operations(), impl_->forwarder.changes_sent(), impl_->forwarder.changes_unanswered()};
 }
 
 std::string Filesystem::cached_path(Ino ino) const { return impl_->status.cached_path(ino); }

@@ -227,7 +227,8 @@ class Filesystem {
   Result<void> repair_manifest(SnapshotId id);  // see SnapshotRepairer
 
   struct Stats {
-    std::uint64_t inodes = 0, families = 0, dirty_bytes = 0, operations = 0, forwarded_changes = 0;
+    std::uint64_t inodes = 0, families = 0, dirty_bytes = 0, operations = 0;
+    std::uint64_t forwarded_changes = 0, unanswered_changes = 0;
   };
   Stats stats() const;
   // For diagnostics: the path as far as it is cached, such as "/a/b" or "<inode 7>/b". Never

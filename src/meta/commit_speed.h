@@ -16,13 +16,13 @@ class CommitSpeed {
     const bool first = mean_ == Nanos{0};
     mean_ = first ? took : (7 * mean_ + std::min(took, 4 * mean_)) / 8;
     low_ = first ? took : std::min(took, (7 * low_ + mean_) / 8);
-    const double seconds = std::max(1e-5, std::chrono::duration<double>(took).count());
+    const double seconds = std::max(1e-5, in_seconds(took));
     steps_per_second_ = steps_per_second_ * 0.9 + static_cast<double>(steps) / seconds * 0.1;
   }
   Nanos latency() const { return mean_; }
   // The steps that etcd commits in kQueueTime.
   std::size_t queue_length() const {
-    const double steps = steps_per_second_ * std::chrono::duration<double>(kQueueTime).count();
+    const double steps = steps_per_second_ * in_seconds(kQueueTime);
     return std::max(kLeastQueued, static_cast<std::size_t>(steps));
   }
 

@@ -99,6 +99,10 @@ class Forwarding(CtlCase):
         self.assertEqual(expected, sorted((paths["b"] / "log").read_bytes().splitlines(True), key=lambda line: line[0]))
         self.assertEqual(["log"], os.listdir(paths["c"]))
 
+    def sender_and_server(self):
+        sender, _, server = sorted(self.nodes, key=lambda node: self.metric(node, "served_directories"))
+        return sender, server
+
     def test_the_serving_node_truncates_a_mapped_file_beside_forwarded_writes(self):
         def extend(path):
             with open(os.open(path, os.O_WRONLY), "wb", buffering=0) as file:
@@ -108,7 +112,7 @@ class Forwarding(CtlCase):
 
         size, stores = 2 * mmap.PAGESIZE, 0
         with self.shared_directory() as paths, concurrent.futures.ThreadPoolExecutor() as pool:
-            sender, _, server = sorted(self.nodes, key=lambda node: self.metric(node, "served_directories"))
+            sender, server = self.sender_and_server()
             (paths[server] / "f").write_bytes(bytes(size))
             with open(paths[server] / "f", "r+b", buffering=0) as file, mmap.mmap(file.fileno(), size) as mapping:
                 writer = pool.submit(extend, paths[sender] / "f")
@@ -186,7 +190,7 @@ class Forwarding(CtlCase):
 
     def test_a_stat_shows_the_directorys_time_after_each_change_of_the_serving_node(self):
         def scenario(paths):
-            sender, _, server = sorted(self.nodes, key=lambda node: self.metric(node, "served_directories"))
+            sender, server = self.sender_and_server()
             for _ in range(50):
                 os.mknod(paths[server] / "f")
                 changed = paths[server].stat().st_mtime_ns
@@ -211,7 +215,7 @@ assert mapping[9999:10001] == b"bA"
 """
 
         def scenario(paths):
-            sender, _, server = sorted(self.nodes, key=lambda node: self.metric(node, "served_directories"))
+            sender, server = self.sender_and_server()
             for _ in range(5):
                 (paths[server] / "f").write_bytes(bytes(100_000))
                 subprocess.run([sys.executable, "-c", script, paths[sender] / "f", paths[server] / "f"], check=True)

@@ -10,6 +10,10 @@ namespace {
 
 constexpr unsigned kMaxTurnDoublings = 6;
 
+Nanos share_of_round(const SharingTuning& tuning, const Demand& demand) {
+  return tuning.round / std::max<std::int64_t>(1, std::int64_t(demand.waiters));
+}
+
 // The live holders other than `requester` whose records conflict with `modes`.
 std::map<HolderId, LockModes> blockers(const Records& records, const Holders& holders,
                                        const HolderId& requester, const LockModes& modes) {
@@ -211,9 +215,9 @@ Time Turn::end(const SharingTuning& tuning, const Demand& demand, unsigned inter
   if (reserved()) return latest;
   if (phase_ == Phase::kUnused) return began_;
 
-  const Nanos share = tuning.round / std::max<std::int64_t>(1, std::int64_t(demand.waiters));
   const auto length = [&](Nanos usual) {
-    const Nanos minimum = std::min(usual, std::max(share, tuning.shortest_turn));
+    const Nanos minimum =
+        std::min(usual, std::max(share_of_round(tuning, demand), tuning.shortest_turn));
     return std::min(std::max<Nanos>(minimum, 2 * cost_), tuning.longest_turn);
   };
   if (phase_ == Phase::kAwaited) return std::min(latest, awaited_since_ + length(tuning.turn));
@@ -234,10 +238,9 @@ Time Turn::end(const SharingTuning& tuning, const Demand& demand, unsigned inter
 Time Turn::end_of_stream(const SharingTuning& tuning, const Demand& demand, Nanos usual) const {
   const Nanos cost = demand.previous.cost + 2 * cost_;
   const Nanos absence = began_ - std::min(began_, demand.previous.ended);
-  const Nanos share = tuning.round / std::max<std::int64_t>(1, std::int64_t(demand.waiters));
   const Nanos grown = std::min({tuning.turn_per_handoff * cost,
                                 tuning.turn_per_absence * std::min(absence, tuning.longest_turn),
-                                share, tuning.longest_turn});
+                                share_of_round(tuning, demand), tuning.longest_turn});
   return std::min(first_served_ + std::max(usual, grown),
                   last_served_ + std::max(tuning.idle_gap, std::min(cost, tuning.busy_idle_gap)));
 }

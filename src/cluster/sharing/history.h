@@ -109,6 +109,7 @@ struct FamilyHistory {
   // A rename has used both families, so they share their usage for a while.
   Family partner;
   Time partner_until{};
+  Family partner_at(Time now) const { return now < partner_until ? partner : Family{}; }
 
   Time asked{};  // the other nodes, for their usage
   Backoff service;

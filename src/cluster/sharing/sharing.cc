@@ -15,23 +15,18 @@ void Sharing::expire() {
   });
 }
 
-FamilyHistory* Sharing::partner_of(const FamilyHistory& history) {
-  return rt::now() < history.partner_until ? find(history.partner) : nullptr;
-}
-
 void Sharing::Operation::begin() {
   const FamilyHistory* history = sharing_.find(families_[0]);
-  if (history && families_[1] == Family{} && sharing_.partner_of(*history))
-    families_[1] = history->partner;
+  if (history && families_[1] == Family{}) families_[1] = history->partner_at(rt::now());
   for (const std::size_t i : {0U, 1U})
-    if (FamilyHistory* h = sharing_.find(families_.at(i))) {
+    if (FamilyHistory* h = sharing_.find_directory(families_.at(i))) {
       h->begin_operation(sharing_.tuning_, use_, begin_);
       begun_.at(i) = true;
     }
 }
 
 void Sharing::Operation::end() {
-  const std::array histories{sharing_.find(families_[0]), sharing_.find(families_[1])};
+  const std::array histories{sharing_.find(families_[0]), sharing_.find_directory(families_[1])};
   for (const std::size_t i : {0U, 1U}) {
     FamilyHistory* h = histories.at(i);
     if (!h) continue;
@@ -49,7 +44,8 @@ void Sharing::note_wait(Family family, Time begin) {
   FamilyHistory* history = find(family);
   if (!history) return;
   history->note_wait(begin, rt::now());
-  if (FamilyHistory* partner = partner_of(*history)) partner->note_wait(begin, rt::now());
+  if (FamilyHistory* partner = find_directory(history->partner_at(rt::now())))
+    partner->note_wait(begin, rt::now());
 }
 
 void Sharing::note_foreign_lookup(Ino file) {

@@ -117,7 +117,10 @@ class Sharing {
   bool may_query() const { return rt::now() >= queries_resume_; }
 
  private:
-  FamilyHistory* partner_of(const FamilyHistory& history);
+  // An empty Family stands for no directory, but is also the rename lock, which has a history.
+  FamilyHistory* find_directory(Family family) {
+    return family == Family{} ? nullptr : find(family);
+  }
 
   const SharingTuning tuning_;
   const SharingPolicy policy_{tuning_};

@@ -261,6 +261,22 @@ TEST(Sharing, TheDirectoriesOfARenameShareTheirUsageForAWhile) {
   });
 }
 
+TEST(Sharing, TheRenameLockIsNoDirectorysPartner) {
+  in_virtual_time([](Sharing& sharing) {
+    const Usage& renames = sharing.note_shared(kRenameFamily).usage;
+    const Usage& usage = sharing.note_shared(kShared).usage;
+    {
+      const Sharing::Operation operation(sharing, kShared, {}, Use::kChange);
+      const Time begin = rt::now();
+      rt::sleep_for(1ms);
+      sharing.note_wait(kShared, begin);
+    }
+    EXPECT_EQ(usage.paired, 0);
+    EXPECT_EQ(renames.changes, 0);
+    EXPECT_EQ(renames.waited, 0);
+  });
+}
+
 bool moves_whole_after(int reads_per_change, Nanos pause, bool foreign) {
   Sharing sharing;
   for (int change = 0; change < 10; ++change) {

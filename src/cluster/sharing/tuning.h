@@ -76,6 +76,4 @@ struct SharingTuning {
 
 inline constexpr SharingTuning kShippedTuning;
 
-inline double in_seconds(Nanos time) { return std::chrono::duration<double>(time).count(); }
-
 }  // namespace etcfs::cluster

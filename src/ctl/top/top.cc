@@ -22,8 +22,6 @@ namespace {
 
 using Value = nlohmann::ordered_json;
 
-double seconds(Nanos duration) { return std::chrono::duration<double>(duration).count(); }
-
 // The change between two pages. If `before` is null or of another process, the interval begins at
 // the start of the process. Throws Value::exception if a member is missing.
 class Interval {
@@ -49,7 +47,7 @@ class Interval {
     report["device"] = latencies("device_request_seconds");
     const std::string waits = "request_wait_seconds_total";
     for (const auto& cause : after_.at("counters").at(waits).items())
-      report["wait_seconds"][cause.key()] = seconds(Nanos(increase(waits, cause.key())));
+      report["wait_seconds"][cause.key()] = in_seconds(Nanos(increase(waits, cause.key())));
     if (after_.at("gauges").contains("peers_connected")) report["peers"] = peers();
     report["requests"] = after_.at("requests");
     return report;
@@ -60,7 +58,7 @@ class Interval {
     const auto uptime = [](const Value* page) {
       return Nanos(page ? page->at("uptime_ns").get<std::int64_t>() : 0);
     };
-    return seconds(uptime(&after_) - uptime(before_));
+    return in_seconds(uptime(&after_) - uptime(before_));
   }
 
   std::uint64_t increase(const std::string& name, const std::string& label = {}) const {
@@ -82,9 +80,9 @@ class Interval {
     const metrics::Distribution change = read(&after_).since(read(before_));
     return {{"count", change.count()},
             {"per_second", static_cast<double>(change.count()) / length()},
-            {"mean_seconds", seconds(change.mean())},
-            {"p50_seconds", seconds(change.quantile(0.5))},
-            {"p99_seconds", seconds(change.quantile(0.99))}};
+            {"mean_seconds", in_seconds(change.mean())},
+            {"p50_seconds", in_seconds(change.quantile(0.5))},
+            {"p99_seconds", in_seconds(change.quantile(0.99))}};
   }
 
   Value latencies(const std::string& name) const {

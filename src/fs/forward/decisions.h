@@ -4,6 +4,7 @@
 
 #include <functional>
 #include <map>
+#include <utility>
 
 #include "meta/schema/sharing.h"
 #include "rt/rt.h"
@@ -59,13 +60,14 @@ class Decisions {
  public:
   std::function<void()> on_change;
 
-  // `other` is the node that the cause speaks of, if that is known.
-  void note(Family family, Cause cause, const NodeName& other = {}) {
+  // `other` is the node or directory that the cause speaks of, if that is known.
+  void note(Family family, Cause cause, const std::string& other = {}) {
     const Ino directory(family, 0);
     const meta::SharingDecision decision{
         cause <= Cause::kUsedTogether, rt::Runtime::current().wall_now().sec,
         text_of(cause) + (other.empty() ? "" : " (" + other + ")")};
-    const auto known = all().find(directory);
+    if (decision.made_sec != std::exchange(expired_sec_, decision.made_sec)) expire();
+    const auto known = all_.find(directory);
     if (known == all_.end() && all_.size() >= kMaxShown && !decision.served) return;
     // A repeated decision is published again only when it is about to expire.
     if (known != all_.end() && known->second.reason == decision.reason &&
@@ -75,9 +77,7 @@ class Decisions {
     if (on_change) on_change();
   }
   const std::map<Ino, meta::SharingDecision>& all() {
-    std::erase_if(all_, [now = rt::Runtime::current().wall_now().sec](const auto& item) {
-      return !item.second.served && now >= item.second.made_sec + kShownSeconds;
-    });
+    expire();
     return all_;
   }
 
@@ -85,7 +85,14 @@ class Decisions {
   static constexpr std::size_t kMaxShown = 256;
   static constexpr std::int64_t kShownSeconds = 20;
 
+  void expire() {
+    std::erase_if(all_, [now = rt::Runtime::current().wall_now().sec](const auto& item) {
+      return !item.second.served && now >= item.second.made_sec + kShownSeconds;
+    });
+  }
+
   std::map<Ino, meta::SharingDecision> all_;
+  std::int64_t expired_sec_ = 0;
 };
 
 }  // namespace etcfs::fs::forward

@@ -61,12 +61,13 @@ std::string Endpoint::answer_query(Family f, const FileModes& files) {
 
 void Endpoint::on_granted(Family f, const LockModes& before, const LockModes& now,
                           cluster::GrantData data) {
-  const bool loan = data.single_files;
+  const bool single_files = data.single_files;
   d_.leased.note_grant();
-  if (loan) d_.locks.sharing().note_shared(f).end_switch(rt::now());
-  d_.routes.note_grant(f, loan ? missing(before, now).files : FileModes(LockMode::kExclusive));
+  if (single_files) d_.locks.sharing().note_shared(f).end_switch(rt::now());
+  d_.routes.note_grant(f,
+                       single_files ? missing(before, now).files : FileModes(LockMode::kExclusive));
   FamilyLockClient::on_granted(f, before, now, std::move(data));
-  if (!loan) d_.orphans.follow_senders(f);
+  if (!single_files) d_.orphans.follow_senders(f);
 }
 
 LockModes Endpoint::choose_keep(Family f, const LockModes& held, const LockModes& most,

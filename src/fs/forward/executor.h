@@ -2,13 +2,13 @@
 // (docs/architecture/forwarding.md).
 //
 // Each body runs within a tenure, and uses only families that this node serves, so at most it
-// recalls a loan. A reply
-// follows the commit of all that it shows or has changed. Any error is a refusal, after which the
-// sender executes the operation itself and gets the error there. So is a long wait for the device,
-// unless this node's own programs use the file.
+// recalls a loan. A reply follows the commit of all that it shows or has changed. Any error is a
+// refusal, after which the sender executes the operation itself and gets the error there. So is a
+// long wait for the device, unless this node's own programs use the file.
 #pragma once
 
 #include <list>
+#include <map>
 #include <optional>
 #include <set>
 #include <string>
@@ -50,8 +50,8 @@ class Executor {
   static Reply execute(const Deps& deps, const peer::Request& from, const Request& request);
 
  private:
-  static constexpr Reason kNeedsLock =
-      Reason::kNotSupported;  // the sender must execute the operation
+  // The sender must execute the operation.
+  static constexpr Reason kNeedsLock = Reason::kNotSupported;
 
   Executor(const Deps& deps, const peer::Request& from, const Request& request,
            std::uint64_t tenure);
@@ -110,9 +110,8 @@ class Executor {
   const Identity who_;
   Ino wanted_;
   std::set<Family> joined_;
-  Family enclosed_;
-  std::shared_ptr<void> enclosure_;
-  std::vector<ForwardedChanges::Change> changes_;  // one for each family
+  std::map<Family, std::shared_ptr<void>> enclosures_;  // at most one
+  std::vector<ForwardedChanges::Change> changes_;       // one for each family
   std::list<ForwardedChanges::Scope> uncommitted_;
 };
 

@@ -28,13 +28,11 @@ Result<void> Executor::require_enclosure(Attempt& a, Ino directory) {
   const Family family = directory.family();
   if (Damage::is_placeholder(directory)) return kNeedsLock;
   if (!may_use(family)) return want(directory);
-  if (enclosed_ == family)
+  if (enclosures_.contains(family))
     return a.usable(family).names == LockMode::kExclusive ? Result<void>{} : kNeedsLock;
-  if (enclosure_) return kNeedsLock;
+  if (!enclosures_.empty()) return kNeedsLock;
   a.need_task([this, family] {
-    enclosure_ = d_.services.enclose(family);
-    enclosed_ = family;
-    return enclosure_ ? Result<void>{} : kNeedsLock;
+    return (enclosures_[family] = d_.services.enclose(family)) ? Result<void>{} : kNeedsLock;
   });
   return Reason::kRetry;
 }

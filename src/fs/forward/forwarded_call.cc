@@ -142,7 +142,7 @@ std::optional<Attr> ForwardedCall::subdirectory(const Attr& found) {
 // Such a handle leaves nothing in the kernel's cache, so it needs no lock.
 Forwarded<OpenReply> ForwardedCall::opendir() {
   if (!is_routed() || !ino_.is_directory() || !d_.lease.serving()) return std::nullopt;
-  return OpenReply{.handle = d_.opens.open(ino_, 0, /*directory=*/true, /*direct=*/true)};
+  return OpenReply{.handle = d_.opener.open_direct_listing(ino_)};
 }
 
 // The serving node gives the last entry the highest position, so the end needs no request.

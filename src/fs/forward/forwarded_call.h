@@ -83,6 +83,8 @@ class ForwardedCall {
   Result<Forwarder::Outcome> change(const Caller& caller, Request request);
   Result<Forwarder::Outcome> send_names(const Caller& caller, const NameChange& change,
                                         bool opens = false);
+  Result<Forwarder::Outcome> send_with_families(const Caller& caller, const NameChange& change,
+                                                bool opens);
   bool prepare(const NameChange& change, Ino used, Request& request);
   bool store_files(Family family);
   // Follows a change that has taken effect.

@@ -11,8 +11,12 @@ namespace {
 
 using What = NameChange::What;
 
-constexpr std::size_t kMaxFamilies =
-    3;  // a rename's other directory, and the families of its two files
+// A rename's other directory, and the families of its two files.
+constexpr std::size_t kMaxFamilies = 3;
+
+bool makes_file(const NameChange& change) {
+  return change.what == What::kMake && !S_ISDIR(change.inode.mode);
+}
 
 }  // namespace
 
@@ -42,9 +46,6 @@ Forwarded<std::size_t> ForwardedCall::write(const Caller& caller, Handle handle,
                                             KernelCoherence::Write& request,
                                             const WriteRequest& write) {
   if (!may_send(caller)) return std::nullopt;
-  // The kernel would not learn where the file ends, and a mapping of the new bytes raises SIGBUS.
-  if (write.append && d_.opens.has_readers(ino_) && !d_.forwarder.is_inherited(caller))
-    return std::nullopt;
   ForwardingCoherence::before_sending(request);
   const auto* bytes = reinterpret_cast<const char*>(write.data.data());
   const Result<Forwarder::Outcome> outcome =
@@ -86,7 +87,6 @@ bool ForwardedCall::store_files(Family family) {
   std::vector<Ino> dirty;
   for (const auto& [index, file] : fam->files.all())
     if (d_.io.is_dirty(*file)) dirty.push_back(file->ino);
-  std::ranges::sort(dirty);
   return std::ranges::all_of(dirty, [this](Ino ino) {
     const Result<InodeRef> file = d_.runner.regular_for_change(ino);
     if (!file) return file.error() == Reason::kStale;
@@ -113,8 +113,19 @@ bool ForwardedCall::prepare(const NameChange& change, Ino used, Request& request
   return d_.locks.release_now(family);
 }
 
+// The kernel will learn of a new file, so this node registers in its family first.
 Result<Forwarder::Outcome> ForwardedCall::send_names(const Caller& caller, const NameChange& change,
                                                      bool opens) {
+  if (!may_send(caller) ||
+      (makes_file(change) && !d_.forwarder.is_inherited(caller) && !expect_entry()))
+    return Forwarder::Outcome();
+  Result<Forwarder::Outcome> reply = send_with_families(caller, change, opens);
+  if (!reply || !*reply) expected_.reset();
+  return reply;
+}
+
+Result<Forwarder::Outcome> ForwardedCall::send_with_families(const Caller& caller,
+                                                             const NameChange& change, bool opens) {
   Request request = to_request(change, ino_, opens);
   request.caller = to_message(caller);
   const ForwardingMarks::Change kernel_lock(d_.cache.forwarding(), ino_.family());
@@ -138,12 +149,9 @@ Result<Forwarder::Outcome> ForwardedCall::send_names(const Caller& caller, const
 
 Forwarded<Created> ForwardedCall::create(const Caller& caller, const NameChange& change,
                                          int open_flags) {
-  if (!d_.forwarder.is_inherited(caller) && !expect_entry()) return std::nullopt;
-  const Result<Forwarder::Outcome> reply = send_names(caller, change, /*opens=*/true);
-  if (!reply || !*reply) expected_.reset();
-  if (!reply) return reply.error();
-  if (!*reply) return std::nullopt;
-  Result<Attr> file = from_message((*reply)->attributes);
+  ETCFS_TRY(const Forwarder::Outcome reply, send_names(caller, change, /*opens=*/true));
+  if (!reply) return std::nullopt;
+  Result<Attr> file = from_message(reply->attributes);
   const Ino ino = file->ino;
   d_.registrations.note_told(ino, 0);
   const OpenReply opened = open_handle(ino, open_flags);
@@ -158,17 +166,12 @@ Forwarded<Created> ForwardedCall::create(const Caller& caller, const NameChange&
 }
 
 Forwarded<Entry> ForwardedCall::add_name(const Caller& caller, const NameChange& change) {
-  const bool makes_file = change.what == What::kMake && !S_ISDIR(change.inode.mode);
-  if (!may_send(caller) || (makes_file && !d_.forwarder.is_inherited(caller) && !expect_entry()))
-    return std::nullopt;
   const std::uint64_t grants = d_.leased.grants();
-  const Result<Forwarder::Outcome> reply = send_names(caller, change);
-  if (!reply || !*reply) expected_.reset();
-  if (!reply) return reply.error();
-  if (!*reply) return std::nullopt;
-  Attr made = from_message((*reply)->attributes);
+  ETCFS_TRY(const Forwarder::Outcome reply, send_names(caller, change));
+  if (!reply) return std::nullopt;
+  Attr made = from_message(reply->attributes);
   const Ino ino = made.ino;
-  if (makes_file) d_.registrations.note_told(ino, made.size);
+  if (makes_file(change)) d_.registrations.note_told(ino, made.size);
   ETCFS_CHECK(finish(caller, ino));
   if (made.mode == 0 || (change.what == What::kLink && d_.leased.grants() != grants)) {
     const Result<Attr> current = current_attributes(ino);
@@ -190,7 +193,6 @@ Forwarded<Entry> ForwardedCall::add_name(const Caller& caller, const NameChange&
 
 Forwarded<void> ForwardedCall::change_names(const Caller& caller, const NameChange& change,
                                             KernelCoherence::Rename* rename) {
-  if (!may_send(caller)) return std::nullopt;
   ETCFS_TRY(const Forwarder::Outcome reply, send_names(caller, change));
   if (!reply) return std::nullopt;
   d_.reply_cache.record(caller, ino_);

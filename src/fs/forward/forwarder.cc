@@ -28,13 +28,13 @@ void count_outcome(Verdict verdict) {
 
 Reply Forwarder::send_patiently(Route& route, Request& request, bool is_current) {
   Reply reply{.verdict = Verdict::kRefused};
+  request.usage = to_message(d_.candidacy.own_usage(route.family));
   for (unsigned sends = 0; sends < kMaxSends; ++sends) {
     if (route.dropped || !d_.lease.serving() || rt::cancelled()) break;
     request.tenure = route.tenure;
     const std::uint64_t grants = route.grants.count();
     const Time began = rt::now();
     const std::uint64_t all_grants = d_.leased.grants();
-    request.usage = to_message(d_.candidacy.own_usage(route.family));
     reply =
         send(d_.channel, route.server, request, with_commits(kRequestTimeout, d_.stream.latency()));
     d_.routes.note_request(route, began, d_.stream.latency());
@@ -100,6 +100,7 @@ Result<Forwarder::Outcome> Forwarder::change(Route* route, const Caller& caller,
     d_.reply_cache.record_forwarded(caller, request.id, written);
     reply = send_patiently(*route, request, /*is_current=*/false);
     wanted = reply.wanted;
+    unanswered_ += reply.verdict == Verdict::kUnknown;
   }
   if (reply.verdict != Verdict::kUnknown)
     end_change(change, reply.verdict == Verdict::kDone ? Outcome(std::move(reply)) : Outcome());

@@ -72,6 +72,7 @@ class Forwarder {
   void inherit(const std::vector<Effect>& effects);
   void stop();
   std::uint64_t changes_sent() const { return serial_; }
+  std::uint64_t changes_unanswered() const { return unanswered_; }
 
  private:
   using Slots = std::bitset<meta::kReceiptSlots>;
@@ -102,7 +103,7 @@ class Forwarder {
 
   const Deps d_;
   Slots busy_slots_, used_slots_;
-  std::uint64_t serial_ = 0;
+  std::uint64_t serial_ = 0, unanswered_ = 0;
   std::set<std::shared_ptr<Change>> changes_;  // whose outcome is not known yet
   rt::Condition ended_;
   std::map<std::uint64_t, std::uint64_t> inherited_;  // ids by the kernel's request number

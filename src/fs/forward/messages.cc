@@ -30,16 +30,6 @@ constexpr std::array kUsageFields{
     &cluster::Usage::locks,    &cluster::Usage::paired,     &cluster::Usage::exclusive,
     &cluster::Usage::streamed, &cluster::Usage::other_speed};
 
-// The same rules as for the kernel's requests.
-bool is_valid(const NewInode& inode) {
-  const std::uint32_t mode = inode.mode;
-  if (mode > (S_IFMT | 07777) || S_ISLNK(mode) == inode.symlink.empty() ||
-      inode.symlink.size() > 4095)
-    return false;
-  return S_ISREG(mode) || S_ISDIR(mode) || S_ISLNK(mode) || S_ISFIFO(mode) || S_ISSOCK(mode) ||
-         S_ISCHR(mode) || S_ISBLK(mode);
-}
-
 }  // namespace
 
 Reply send(peer::Channel& channel, const peer::PeerId& to, const Request& request, Nanos timeout) {
@@ -107,7 +97,7 @@ Result<NameChange> name_change_of(const Request& request) {
     out.inode.mode = (request.mode & 07777) | S_IFREG;
   } else if (request.kind == Kind::kMake) {
     out.inode = {.mode = request.mode, .rdev = request.rdev, .symlink = request.data};
-    if (!is_valid(out.inode)) return Reason::kInvalid;
+    ETCFS_CHECK(out.inode.check());
   } else if (request.kind == Kind::kLink) {
     if (request.other.is_directory()) return Reason::kInvalid;
     out.what = What::kLink;

@@ -42,8 +42,7 @@ void Negotiator::consider(Family family) {
     obstacle = Cause::kMovingIsFaster;
   if (obstacle) return d_.decisions.note(family, *obstacle);
   // A directory that is used together with another one needs the same serving node.
-  const cluster::FamilyHistory& history = sharing_.note_shared(family);
-  const Family partner = rt::now() < history.partner_until ? history.partner : Family{};
+  const Family partner = sharing_.note_shared(family).partner_at(rt::now());
   if (const std::shared_ptr<Route> route = d_.routes.find(partner))
     return (void)d_.services.ask_to_join(route->server, family, partner);
   if (d_.services.serves(partner)) return (void)d_.services.begin_beside(family, partner);

@@ -32,7 +32,7 @@ bool ServiceLoad::note_access(const NodeName& name, Ino ino, bool exclusive) {
   holders = exclusive ? Holders{node.bit, true}
                       : Holders{holders.nodes | node.bit, holders.exclusive && !others};
   const Nanos elapsed = rt::now() - std::exchange(node.accessed, rt::now());
-  node.seconds += std::chrono::duration<double>(elapsed).count();
+  node.seconds += in_seconds(elapsed);
   for (double* sum : {&node.conflicts, &node.seconds})
     *sum *= cluster::weight_after(tuning_, elapsed, tuning_.window);
   return conflicts;

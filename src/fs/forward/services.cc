@@ -34,20 +34,24 @@ Nanos Services::patience(Nanos usual) const {
 // --- Beginning
 
 void Services::begin(Family family) {
-  if (services_.size() < kMaxServices)
-    begin(family, std::make_shared<Group>(), Cause::kForwardingIsFaster);
+  if (services_.size() < kMaxServices) begin(family, Family{});
 }
 
-void Services::begin(Family family, std::shared_ptr<Group> group, Cause why) {
+void Services::begin(Family family, Family beside) {
+  const bool alone = beside == Family{};
   if (const std::shared_ptr<Route> route = d_.routes.find(family)) d_.routes.drop(*route);
   d_.registrations.end(family);
   sharing_.begin_switch(family, /*to_served=*/true);
   d_.cache.forwarding().begin_service(family);
   const std::shared_ptr<Service> service(
-      new Service{family, ServiceLoad(sharing_.tuning()), std::move(group)});
+      new Service{family, ServiceLoad(sharing_.tuning()),
+                  alone ? std::make_shared<Group>() : find(beside)->group});
   services_.emplace(family, service);
   metrics::set(metrics::Gauge::kServedDirectories, services_.size());
-  d_.decisions.note(family, why);
+  if (alone)
+    d_.decisions.note(family, Cause::kForwardingIsFaster);
+  else
+    d_.decisions.note(family, Cause::kUsedTogether, fmt::format("inode {}", Ino(beside, 0).v));
   d_.lifecycle.spawn([this, service] { run(service); });
 }
 
@@ -56,7 +60,7 @@ bool Services::begin_beside(Family family, Family served) {
   if (!is_continuing(served) || services_.size() >= kMaxServices || d_.candidacy.obstacle(family) ||
       sharing_.note_shared(family).service.holds_back(rt::now()))
     return false;
-  begin(family, find(served)->group, Cause::kUsedTogether);
+  begin(family, served);
   return true;
 }
 
@@ -207,11 +211,10 @@ void Services::withdraw(const Service& service) {
   const Cause why = *service.ended;
   cluster::FamilyHistory& history = sharing_.note_shared(service.family);
   sharing_.begin_switch(service.family, /*to_served=*/false);
-  const cluster::Backoff& backoff = history.service;
   if (why == Cause::kMovingIsFaster || why == Cause::kDeclined || why == Cause::kSlow)
     sharing_.policy().back_off(history, /*for_speed=*/why == Cause::kMovingIsFaster,
                                d_.candidacy.latencies(), rt::now());
-  const Nanos pause = std::max(Nanos{0}, backoff.until - rt::now());
+  const Nanos pause = std::max(Nanos{0}, history.service.until - rt::now());
   d_.decisions.note(service.family, why);
   ETCFS_LOG_DEBUG("stopped serving a directory", log::field("ino", Ino(service.family, 0).v),
                   log::field("cause", text_of(why)), log::field("backoff_ms", pause / 1ms));

@@ -92,7 +92,7 @@ class Services {
   };
 
   Service* find(Family family) const;
-  void begin(Family family, std::shared_ptr<Group> group, Cause why);
+  void begin(Family family, Family beside);  // joins the group of `beside`, unless that is empty
   void run(const std::shared_ptr<Service>& service);
   void offer(Service& service);
   bool clear_kernel(Family family);

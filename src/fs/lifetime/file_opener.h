@@ -24,8 +24,12 @@ class FileOpener {
   };
   explicit FileOpener(const Deps& deps) : d_(deps) {}
 
-  // Neither blocks.
+  // These three do not block.
   OpenReply open(Ino ino, int flags, bool directory);
+  // The kernel does not cache a listing through this handle.
+  Handle open_direct_listing(Ino directory) {
+    return d_.opens.open(directory, 0, /*directory=*/true, /*direct=*/true);
+  }
   Result<void> close(Handle handle);
   // kTextBusy if another node executes the file. The kernel checks its own node. Blocks.
   // It locks any file in `mode`, and an executable one exclusively.

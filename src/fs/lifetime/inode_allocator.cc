@@ -3,6 +3,7 @@
 #include <sys/stat.h>
 
 #include <algorithm>
+#include <climits>
 #include <memory>
 #include <optional>
 #include <utility>
@@ -17,6 +18,17 @@ constexpr std::uint32_t kReservedIndices = 8192, kGrantedIndices = 1024;
 constexpr std::uint32_t kFirstLimit = 1 + kReservedIndices;  // of a new family
 
 }  // namespace
+
+Result<void> NewInode::check() const {
+  if (mode > (S_IFMT | 07777)) return Reason::kInvalid;
+  if (S_ISLNK(mode)) {
+    if (symlink.empty()) return Reason::kNotFound;
+    return symlink.size() < PATH_MAX ? Result<void>{} : Reason::kNameTooLong;
+  }
+  const bool known = S_ISREG(mode) || S_ISDIR(mode) || S_ISFIFO(mode) || S_ISSOCK(mode) ||
+                     S_ISCHR(mode) || S_ISBLK(mode);
+  return known && symlink.empty() ? Result<void>{} : Reason::kInvalid;
+}
 
 Result<InodeRef> InodeAllocator::create(Attempt& a, const Identity& caller, FamilyState& dir,
                                         const NewInode& what, Transaction& txn) {

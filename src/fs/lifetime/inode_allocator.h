@@ -23,6 +23,8 @@ struct NewInode {
   std::uint64_t rdev = 0;
   std::string_view symlink;
   std::int64_t entry_usage = 0;  // what the caller adds to the volume's metadata for its name
+
+  Result<void> check() const;  // the mode and the symlink's target
 };
 
 class InodeAllocator {

@@ -12,8 +12,7 @@ Result<Entry> CreateOps::mknod(const Caller& caller, Ino parent, std::string_vie
                                std::uint32_t mode, std::uint64_t rdev) {
   ETCFS_CHECK(check_name(name));
   if ((mode & S_IFMT) == 0) mode |= S_IFREG;
-  if (!S_ISREG(mode) && !S_ISFIFO(mode) && !S_ISSOCK(mode) && !S_ISCHR(mode) && !S_ISBLK(mode))
-    return Reason::kInvalid;
+  if (S_ISDIR(mode) || S_ISLNK(mode)) return Reason::kInvalid;
   if (!S_ISCHR(mode) && !S_ISBLK(mode)) rdev = 0;
   return add_name(caller, {.place = {parent, name}, .inode = {.mode = mode, .rdev = rdev}});
 }
@@ -27,8 +26,6 @@ Result<Entry> CreateOps::mkdir(const Caller& caller, Ino parent, std::string_vie
 Result<Entry> CreateOps::symlink(const Caller& caller, Ino parent, std::string_view name,
                                  std::string_view target) {
   ETCFS_CHECK(check_name(name));
-  if (target.empty()) return Reason::kNotFound;
-  if (target.size() > 4095) return Reason::kNameTooLong;
   return add_name(caller,
                   {.place = {parent, name}, .inode = {.mode = S_IFLNK | 0777, .symlink = target}});
 }
@@ -71,6 +68,7 @@ Result<Created> CreateOps::tmpfile(const Caller& caller, Ino parent, std::uint32
 }
 
 Result<Entry> CreateOps::add_name(const Caller& caller, const NameChange& change) {
+  if (change.what == NameChange::What::kMake) ETCFS_CHECK(change.inode.check());
   return d_.router.run(
       Router::of_change(change),
       [&](Router::Remote& remote) { return remote.add_name(caller, change); },

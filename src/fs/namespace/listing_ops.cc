@@ -19,8 +19,9 @@ Result<OpenReply> ListingOps::opendir_here(Ino ino) {
     ETCFS_TRY(FamilyState* const dir, d_.body.open(a, ino));
     if (!dir) return d_.opener.open(ino, 0, true);
     // A listing that the kernel may cache needs the lock, which would interrupt a service.
-    const bool direct = d_.router.is_served(ino.family());
-    return d_.kernel.reply_opendir(*dir, d_.opens.open(ino, 0, /*directory=*/true, direct));
+    const Handle handle = d_.router.is_served(ino.family()) ? d_.opener.open_direct_listing(ino)
+                                                            : d_.opener.open(ino, 0, true).handle;
+    return d_.kernel.reply_opendir(*dir, handle);
   });
 }
 

@@ -24,7 +24,6 @@ class ListingOps {
     MountPoint& mount_point;
     FileOpener& opener;
     ListingAnchors& anchors;
-    OpenFileTable& opens;
     Router& router;
   };
   explicit ListingOps(const Deps& deps) : d_(deps) {}

@@ -21,10 +21,11 @@ Router::Operation Router::of_open(Ino ino, int open_flags) {
   return {ino, writes(open_flags) ? Use::kBorrow : Use::kLoan};
 }
 
-// The kernel may split a cached append, and only the lock keeps the parts together.
-Router::Operation Router::of_write(Ino ino, const WriteRequest& write, bool direct) {
-  const bool needs_lock =
-      write.data.size() > forward::kMaxTransferBytes || write.mapped || (write.append && !direct);
+// The kernel may split a cached append, and only the lock keeps the parts together. After a
+// forwarded append it does not know where the file ends, so a reader's mapping would raise SIGBUS.
+Router::Operation Router::of_write(Ino ino, const WriteRequest& write, bool direct) const {
+  const bool needs_lock = write.data.size() > forward::kMaxTransferBytes || write.mapped ||
+                          (write.append && (!direct || d_.calls.opens.has_readers(ino)));
   return {ino, needs_lock ? Use::kStream : Use::kWrite};
 }
 

@@ -35,7 +35,7 @@ class Router {
   };
   static Operation of_change(const NameChange& change);
   static Operation of_open(Ino ino, int open_flags);
-  static Operation of_write(Ino ino, const WriteRequest& write, bool direct);
+  Operation of_write(Ino ino, const WriteRequest& write, bool direct) const;
 
   // `remote` takes a Remote. `local` returns kRerouted if its attempt has allowed that, and another
   // node has begun to serve the family during its wait for a lock. Blocks.
