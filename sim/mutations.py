@@ -293,7 +293,7 @@ DIRECTED = {
     "RENAME moves a stale name beside cached attributes": "scenario_test Handoff.NoWalkOrRenameReachesAStaleName",
     "attributes are cached beside stale names": "fs_test ReplyBuilder.TimeoutsEndBeforeTheLeaseAndAtARelease",
     "a blocked expiry delays the release": "scenario_test Handoff.SimultaneousCreatesDoNotWaitForNameTimeouts",
-    "hot files do not move with the directory": "scenario_test Handoff.HotFilesMoveWithTheirDirectory",
+    "hot files do not move with the directory": "cluster_test Sharing.FilesMoveOnlyWithFrequentChangesWithoutPauses",
     "a release overtakes a reply": "fs_test CachedReplies.ExpiresOnlyEntriesThatMayBeCached",
     "a rename gets ESTALE twice": "scenario_test Rename.RaceInBothWalksStillReachesTheDaemon",
     "a batch shares one outcome": "meta_test TxnBatcher.EachWriteKeepsItsOwnCompare",
@@ -955,7 +955,7 @@ FORWARD_MUTATIONS = [
     ("forwarding: a change of names has no receipt", CHANGES,
      "step.put(receipt_key(),", "if (false) step.put(receipt_key(),", "EveryChangeOfNamesTakes"),
     ("forwarding: a release waits for a name that its request blocks", "src/fs/kernel/cached_replies.cc",
-     "return d_.cache.is_blocked_by_peer(directory);", "return false;", "AChangeDoesNotWait"),
+     "return d_.cache.is_blocked_by_peer(directory);", "return false;", "AnRmdirDoesNotWait"),
 ]
 add_directed(FORWARD_MUTATIONS, "scenario_test Forwarding")
 add_directed([
@@ -965,7 +965,7 @@ add_directed([
      "  speed.await_postponement();\n  in_flight = false;", "  in_flight = false;", "AForwardedChange"),
     ("lease: a loan does not wait", ENDPOINT, "loan.mode == LockMode::kExclusive && rt::now() < leased", "false",
      "ALoanWaits"),
-    ("lease: a grant keeps the leases", ENDPOINT, "d_.leased.note_grant();", "", "ALoanWaits"),
+    ("lease: a grant keeps the leases", ENDPOINT, "d_.leased.note_grant();", "", "ALoanEnds"),
     ("lease: a release does not wait", ENDPOINT, "leases().end_in(f); rt::now() < leased", "leases().end_in(f); false",
      "AReleaseWaits"),
     ("lease: it shows an uncommitted change", "src/fs/forward/lease_giver.cc",
@@ -995,8 +995,6 @@ LOAN_MUTATIONS = [
      "record = record_of(claimed);", "record = record_of(LockModes{});", "AfterAFailedRecall"),
     ("loans: L1, a loan outlives the record", BORROWER,
      "||\n      !is_borrowing(lock, id))", "|| id == 0)", "AReplyThatOutlives"),
-    ("loans: L2, a node lends without its lease", LENDER,
-     "rt::now() < d_.membership.deadline();", "true;", "ANodeLendsOnly"),
     ("loans: L3, a loan precedes the commit", LENDER,
      "if (!step || !d_.steps.commit(*step))", "if (!step)", "TheNextHolder"),
     ("loans: L3, a return precedes the commit", BORROWER,
@@ -1014,6 +1012,10 @@ LOAN_MUTATIONS = [
      "d_.inherited_loans.files(family, /*borrowed=*/true)", "FileModes{}", "ARestart"),
 ]
 add_directed(LOAN_MUTATIONS, "scenario_test Loans")
+add_directed([
+    ("loans: L2, a node lends without its lease", LENDER, "rt::now() < d_.membership.deadline();", "true;",
+     "LendsNothing"),
+], "cluster_test Lender")
 
 add_directed([
     ("manifest: an extent ends with its record's range", "src/volume/extent_cursor.cc",

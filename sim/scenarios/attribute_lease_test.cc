@@ -45,6 +45,17 @@ fs::Attr attributes_on(Mount& mount, Ino ino) {
   return attributes;
 }
 
+fs::Attr entry_on(Mount& mount, Ino directory, std::string_view name) {
+  fs::Attr attributes;
+  const auto lookup = [&]() -> Result<void> {
+    ETCFS_TRY(const fs::Entry entry, mount.fs().lookup({}, directory, name));
+    attributes = entry.attr;
+    return {};
+  };
+  EXPECT_EQ(mount.call("lookup", lookup), 0);
+  return attributes;
+}
+
 // Leaves the sender with a fresh lease.
 fs::Attr lease(Served& s, Ino ino) {
   (void)attributes_on(*s.sender, ino);
@@ -92,20 +103,38 @@ TEST(AttributeLeases, ALoanWaitsUnlessItGoesToTheHolder) {
     });
 }
 
-// The rename of a directory takes the lock.
+TEST(AttributeLeases, ALoanEndsTheBorrowersOwn) {
+  with_long_leases([](Served& s, Mount&) {
+    const Ino file = entry_on(*s.sender, s.directory, "old").ino;
+    const std::uint64_t hits = lease_hits();
+    (void)entry_on(*s.sender, s.directory, "old");
+    ASSERT_EQ(lease_hits(), hits + 1);
+    ASSERT_EQ(set_mode(*s.sender, file, 0700), 0);
+    EXPECT_EQ(entry_on(*s.sender, s.directory, "old").mode & 07777, 0700U);
+  });
+}
+
+// An extended attribute needs the lock. The sender does not hear that the service has ended.
 TEST(AttributeLeases, AReleaseWaits) {
   with_long_leases([](Served& s, Mount& third) {
-    ASSERT_EQ(s.server->mkdir("sub"), 0);
-    third.kv().set_options({.latency_min = 20us, .latency_max = 20us});
+    s.cluster.network().on_frame = [&](const auto& from, const auto& to, const peer::Frame& frame) {
+      const bool notice = from == s.server->host().name() && to == s.sender->host().name() &&
+                          frame.type != peer::FrameType::kReply;
+      return notice ? SimFrameFault::kLose : SimFrameFault::kNone;
+    };
+    const auto mark = [&](const fs::Caller& caller) {
+      return third.fs().setxattr(caller, s.directory, "user.mark", "1", {});
+    };
     bool done = false;
     WallTime changed;
     third.spawn([&] {
-      EXPECT_EQ(third.rename("sub", "renamed"), 0);
-      changed = attributes_on(third, s.directory).mtime;
+      EXPECT_EQ(request(third, "setxattr", mark), 0);
+      changed = attributes_on(third, s.directory).ctime;
       done = true;
     });
     for (; !done; rt::sleep_for(20us)) (void)attributes_on(*s.sender, s.directory);
-    EXPECT_TRUE(attributes_on(*s.sender, s.directory).mtime == changed);
+    EXPECT_TRUE(attributes_on(*s.sender, s.directory).ctime == changed);
+    s.cluster.network().on_frame = {};
   });
 }
 
@@ -113,12 +142,12 @@ TEST(AttributeLeases, NoneShowsAnUncommittedChange) {
   with_long_leases([](Served& s, Mount&) {
     s.server->kv().set_options({.latency_min = 20ms, .latency_max = 20ms});
     ASSERT_EQ(set_mode(*s.server, s.directory, 0700), 0);
-    (void)s.sender->fstat(s.log);
-    (void)s.sender->lookup("log");
-    const std::uint32_t seen = attributes_on(*s.sender, s.directory).mode;
-    s.server->crash();
-    rt::sleep_for(10ms);
-    EXPECT_EQ(attributes_on(*s.sender, s.directory).mode, seen);
+    const meta::CommitStream& stream = s.server->node().stream();
+    const StepNo change = stream.last_appended();
+    (void)entry_on(*s.sender, s.directory, "old");  // its reply could carry the directory's lease
+    ASSERT_LT(stream.last_committed(), change);
+    EXPECT_EQ(attributes_on(*s.sender, s.directory).mode & 07777, 0700U);
+    EXPECT_GE(stream.last_committed(), change);
   });
 }
 

@@ -14,6 +14,11 @@ namespace etcfs::sim {
 
 inline std::uint64_t forwarded() { return metrics::value(metrics::Counter::kForwardedDone); }
 
+template <class T>
+Result<void> outcome_of(const Result<T>& result) {
+  return result ? Result<void>{} : result.error();
+}
+
 // Two nodes, of which one serves the directory d with the file d/log.
 struct Served {
   explicit Served(Cluster& nodes)
@@ -77,7 +82,7 @@ inline PatternCost run_pattern(int nodes, Nanos pause, const PatternStep& step, 
     for (Mount* mount : mounts) mount->chdir("d");
     rt::sleep_for(2s);
     const auto totals = [&] {
-      PatternCost sum{.per_second = std::chrono::duration<double>(rt::now() - Time{}).count(),
+      PatternCost sum{.per_second = in_seconds(rt::now() - Time{}),
                       .round_trips = double(cluster.network().requests())};
       for (Mount* mount : mounts) {
         sum.handoffs += double(mount->node().locks().counters().releases);

@@ -15,11 +15,6 @@ struct NameCase {
   NameList in_directory, in_other;  // afterwards, besides log and probe
 };
 
-template <class T>
-Result<void> outcome_of(const Result<T>& result) {
-  return result ? Result<void>{} : result.error();
-}
-
 // Before each, the directory has `old`, the empty `gone`, and `other` with the file `there`.
 std::vector<NameCase> name_cases() {
   using fs::RenameMode;
@@ -138,7 +133,11 @@ TEST(Forwarding, AListingShowsOnlyCommittedNames) {
   with_service([](Served& s) {
     s.server->kv().set_options({.latency_min = 20ms, .latency_max = 20ms});
     ASSERT_EQ(s.server->unlink("probe"), 0);
+    ASSERT_LT(s.server->node().stream().last_committed(),
+              s.server->node().stream().last_appended());
     const NameList seen = s.sender->list("");
+    EXPECT_EQ(s.server->node().stream().last_committed(),
+              s.server->node().stream().last_appended());
     s.server->crash();
     EXPECT_EQ(seen, (NameList{"log", "old"}));
     EXPECT_EQ(s.sender->list(""), seen);
@@ -249,6 +248,26 @@ TEST(Forwarding, Release03FailsAJournaledOperationThatItCannotResolve) {
   const fs::NameChange mknod{.what = fs::NameChange::What::kMake, .inode = {.mode = S_IFREG}};
   EXPECT_EQ(fs::forward::to_request(mknod, kRootIno, /*opens=*/false).kind,
             fs::forward::Kind::kMake);
+}
+
+// The sender releases the empty directory of its own accord, while the kernel has it locked.
+TEST(Forwarding, AnRmdirDoesNotWaitForTheNamesCachedInItsDirectory) {
+  with_service([](Served& s) {
+    ASSERT_EQ(s.sender->mkdir("job"), 0);
+    const Ino job = s.sender->stat("job").ino;
+    const std::uint64_t before = forwarded();
+    const Time begin = rt::now();
+    const int error = s.sender->call("rmdir", [&]() -> Result<void> {
+      ETCFS_TRY(const fs::Entry absent, s.sender->fs().lookup({}, job, "absent"));
+      EXPECT_GT(absent.entry_timeout, 100ms);
+      s.sender->kernel().took_entry(job, "absent", absent);
+      const SimKernelCache::DirectoryLock lock(s.sender->kernel(), s.directory, job);
+      return s.sender->fs().rmdir({}, s.directory, "job");
+    });
+    EXPECT_EQ(error, 0);
+    EXPECT_LT(rt::now() - begin, 100ms);
+    EXPECT_GT(forwarded(), before);
+  });
 }
 
 // The kernel holds the directory's lock during the request, so it cannot expire the cached name.

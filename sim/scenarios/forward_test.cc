@@ -162,8 +162,9 @@ TEST(Forwarding, NothingBuildsOnAWriteOfUnknownOutcome) {
 
 // One of the delays makes the read of the receipt the first request that outlasts the epoch.
 TEST(Forwarding, AScrubbedReceiptDoesNotRepeatAChange) {
-  for (Nanos delay = 100us; delay < 8ms; delay += 400us)
+  for (Nanos delay = 100us; delay < 60ms; delay += 1500us)
     with_service([delay](Served& s) {
+      s.sender->kv().set_options({.latency_min = 1ms, .latency_max = 1ms});
       const meta::RangeOp epoch{s.cluster.keys().epoch(s.sender->host().name())};
       const std::string before = s.cluster.etcd().range(epoch, {})->kvs.at(0).value;
       bool lost = false;
@@ -327,18 +328,17 @@ TEST(Forwarding, TheDirectorysTimesHideAnUncommittedChange) {
 
 TEST(Forwarding, ASendersEarlierChangesCommitFirst) {
   with_service([](Served& s) {
-    const auto mkdir = [&](const std::string& name) {
-      return s.sender->call("mkdir", [&]() -> Result<void> {
-        ETCFS_CHECK(s.sender->fs().mkdir({}, kRootIno, name, 0755));
-        return {};
-      });
+    const Ino own = s.sender->mkdir("own") == 0 ? s.sender->stat("own").ino : Ino{};
+    const auto make = [&](const char* name) {
+      return s.sender->call(
+          "mknod", [&] { return outcome_of(s.sender->fs().mknod({}, own, name, S_IFREG, 0)); });
     };
-    ASSERT_EQ(mkdir("first"), 0);
+    ASSERT_EQ(make("first"), 0);
     ASSERT_EQ(s.sender->syncfs(), 0);
-    s.sender->kv().set_options(
-        {.latency_min = 10ms, .latency_max = 10ms});  // slower than the server
-    ASSERT_EQ(mkdir("second"), 0);
+    s.sender->kv().set_options({.latency_min = 20ms, .latency_max = 20ms});
+    ASSERT_EQ(make("second"), 0);
     const StepNo earlier = s.sender->node().stream().last_appended();
+    ASSERT_LT(s.sender->node().stream().last_committed(), earlier);
     const std::uint64_t before = forwarded();
     ASSERT_EQ(s.append("line\n"), 0);
     EXPECT_EQ(forwarded(), before + 1);

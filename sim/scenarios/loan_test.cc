@@ -343,21 +343,19 @@ TEST(Loans, AfterAFailedRecallTheFileComesThroughEtcd) {
 
 // L6
 TEST(Loans, AnInterruptionEndsTheLoansAtOnce) {
-  for (const bool lists : {true, false})
-    with_lender([lists](Lent& s) {
-      const File file = s.borrow_and_write("newer");
-      ASSERT_EQ(s.sender->lock(file, kSessionLock), 0);
-      const Time begin = rt::now();
-      if (lists) {
-        EXPECT_EQ(s.third->list(""), (NameList{"log", "old", "probe"}));
-      } else {
-        EXPECT_EQ(s.third->mkdir("sub"), 0);
-        EXPECT_EQ(s.third->rmdir("sub"), 0);
-      }
-      EXPECT_EQ(s.server->get("old"), "newer");
-      EXPECT_LE(rt::now() - begin, 400ms);
-      EXPECT_EQ(s.third->lock(s.third->open("old", O_RDWR), kSessionLock), EWOULDBLOCK);
-    });
+  with_lender([](Lent& s) {
+    ASSERT_EQ(s.server->mkdir("sub"), 0);
+    const File file = s.borrow_and_write("newer");
+    ASSERT_EQ(s.sender->lock(file, kSessionLock), 0);
+    // The borrower must not depend on the lender's notice that the service has ended.
+    s.cluster.network().set_blocked(s.server->host().name(), s.sender->host().name(), true);
+    const Time begin = rt::now();
+    EXPECT_EQ(s.third->rename("sub", "renamed"), 0);  // takes the directory's lock
+    EXPECT_EQ(s.third->get("old"), "newer");
+    EXPECT_LE(rt::now() - begin, 400ms);
+    s.cluster.network().heal();
+    EXPECT_EQ(s.third->lock(s.third->open("old", O_RDWR), kSessionLock), EWOULDBLOCK);
+  });
 }
 
 // L6

@@ -3,6 +3,7 @@
 #include <gtest/gtest.h>
 
 #include "cluster/locks/acquirer.h"
+#include "cluster/locks/lender.h"
 #include "cluster/locks/prefetcher.h"
 #include "cluster/locks/recovery.h"
 #include "cluster/locks/release.h"
@@ -290,6 +291,39 @@ TEST(LockRevoker, WaitsForTheRestoreAndThenForTheEndOfTheTurn) {
     p.settle();
     EXPECT_EQ(lock.held(), kBothS);
     EXPECT_TRUE(lock.revocation().is(RevocationState::kNone));
+  });
+}
+
+// A filesystem that has not noticed any fault.
+struct WillingClient final : LoanClient {
+  std::optional<peer::PeerId> lender_of(Family) const override { return std::nullopt; }
+  bool await_lending(Family) override { return true; }
+  bool lends(Family) const override { return true; }
+  meta::LoanReply send(const peer::PeerId&, const meta::LoanRequest&) override { return {}; }
+  Use use_of(Ino) const override { return {}; }
+  std::string describe(Ino) const override { return {}; }
+  GrantData data_of(Family, const meta::Loans&) const override { return {}; }
+  std::uint64_t references_version(Family) const override { return 0; }
+  void journal(Kept&, const JournaledLoan&) override {}
+  void commit_journal() override {}
+};
+
+// L2
+TEST(Lender, LendsNothingAfterTheLease) {
+  with_parts([](Parts& p) {
+    using Verdict = meta::LoanReply::Verdict;
+    WillingClient client;
+    LoanSteps steps(
+        {p.store, p.releaser, *p.node.stream, p.lifecycle, client, p.install, p.options.sharing});
+    Lender lender(
+        {p.table, steps, p.releaser, p.lifecycle, p.node.membership, p.node.client, client, 0});
+    const meta::LoanRequest request{meta::LoanRequest::Kind::kBorrow, kOne};
+    p.hold(kOne);
+    p.server.set_available(false);
+    EXPECT_EQ(lender.lend({}, request).verdict, Verdict::kDone);
+    rt::sleep_until(p.node.membership.deadline());
+    EXPECT_EQ(lender.lend({}, request).verdict, Verdict::kRetry);
+    p.server.set_available(true);
   });
 }
 
