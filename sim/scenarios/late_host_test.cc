@@ -7,6 +7,7 @@
 #include "daemon/node.h"
 #include "meta/schema/features.h"
 #include "sim/fakes/sim_device.h"
+#include "sim/fakes/sim_fence_agent.h"
 #include "sim/fakes/sim_kv.h"
 #include "sim/fakes/sim_reservations.h"
 #include "sim/host/sim_host.h"
@@ -31,6 +32,7 @@ class LateHost : public testing::Test {
     bool in_place = true;
     Nanos ttl = 3s;
     std::uint64_t device_bytes = 256 * kMiB;
+    cluster::FenceAgent* agent = nullptr;
   };
 
   void play(const Setup& setup, const std::function<void()>& script) {
@@ -42,6 +44,7 @@ class LateHost : public testing::Test {
       config.membership.ttl = setup.ttl;
       config.membership.beat_interval = std::min<Nanos>(500ms, setup.ttl / 6);
       config.locks.in_place_grace = 30s;
+      config.fence_agent = setup.agent;
       if (!setup.reservations) return;
       config.fence_agent = &boots_.back().agent;
       config.membership.fence_agent = "pr";
@@ -207,6 +210,24 @@ TEST_F(LateHost, WritesWaitForTheSpaceOfARebootedHost) {
       EXPECT_EQ(a.fsync(file), 0);
       a.close(file);
     });
+}
+
+TEST_F(LateHost, WritesWaitTenSecondsAtMostForAFenceAgent) {
+  for (const int variant : {0, 1, 2}) {
+    const bool late = variant > 0, works = variant < 2;
+    SimFenceAgent agent([](const cluster::FenceTarget&) {}, {.latency_min = 3s, .latency_max = 4s});
+    if (!works) agent.fail_next(1000);
+    play({.in_place = false, .device_bytes = 16 * kMiB, .agent = &agent}, [&] {
+      mark_and_crash();
+      Mount& b = boot("b");
+      const File file = b.open("new", O_CREAT | O_RDWR);
+      while (late && agent.calls().empty()) rt::sleep_for(10ms);
+      const Time begin = rt::now();
+      EXPECT_EQ(b.write(file, 0, filled('3')), works ? 0 : ENOSPC);
+      EXPECT_LT((rt::now() - begin) / 1s, works ? 6 : 12);
+      b.close(file);
+    });
+  }
 }
 
 TEST_F(LateHost, AWriteThatWaitsForThatSpaceLetsGoOfItsFile) {

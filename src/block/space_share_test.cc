@@ -89,7 +89,7 @@ TEST(SpaceShare, TheLastBlocksOfAUsedArenaCanBeHad) {
   });
 }
 
-TEST(SpaceShare, AQuarantinedArenaIsWaitedForOnceAndNotTouched) {
+TEST(SpaceShare, AQuarantinedArenaIsNotWaitedForAndNotTouched) {
   World w(33, super_of(kArenaChunkBlocks, 2 * kArenaChunkBlocks));
   w.run([&] {
     {
@@ -104,37 +104,10 @@ TEST(SpaceShare, AQuarantinedArenaIsWaitedForOnceAndNotTouched) {
       if (w.arena(n).owner == "a") dead += arena_capacity(w.super, ArenaNo{n});
     ASSERT_GT(dead, 0u);
     w.raise_epoch("a");
-    for (const Nanos limit : {6s, 1s}) {
-      const Time begun = rt::now();
-      EXPECT_EQ(b.space.reserve(w.super.device_blocks - dead).error(), Reason::kNoSpace);
-      EXPECT_LT(rt::now() - begun, limit);
-    }
+    const Time begun = rt::now();
+    EXPECT_EQ(b.space.reserve(w.super.device_blocks - dead).error(), Reason::kNoSpace);
+    EXPECT_LT(rt::now() - begun, 1s);
     EXPECT_EQ(b.space.totals()->free_blocks, w.super.device_blocks - 1);  // df counts them
-  });
-}
-
-TEST(SpaceShare, AWriterWaitsForTheFenceOfTheOnlyOwner) {
-  World w(33, super_of(kArenaChunkBlocks, kArenaChunkBlocks));
-  w.run([&] {
-    {
-      Node a(w, "a");
-      a.start();
-      ASSERT_TRUE(a.space.reserve(1));
-    }
-    Node b(w, "b");
-    b.start();
-    w.raise_epoch("a");
-    rt::Group agent(w.runtime, "agent");
-    agent.spawn([&] {
-      rt::sleep_for(2s);
-      meta::Arena released = w.arena(0);
-      released.owner = {};
-      released.owner_epoch = {};
-      const meta::PutOp put{kKeys.arena(ArenaNo{0}), meta::encode(released), 0};
-      EXPECT_TRUE(w.server.txn({.success = {put}}).done());
-    });
-    EXPECT_TRUE(b.space.reserve(1));
-    agent.wait();
   });
 }
 

@@ -30,6 +30,7 @@ constexpr Nanos kTxnDeadline = 2s;
 constexpr Nanos kLook = 500ms;    // while there is something to do
 constexpr Nanos kIdleLook = 60s;  // else whoever raises an epoch wakes us
 constexpr Nanos kArenasDeadline = 20s;
+constexpr Nanos kAgentPatience = 10s;  // of a writer that needs the arenas of the fenced node
 constexpr Nanos kOthersFirst =
     2s;  // who has ended the writes frees the arenas, too; at most so much later we do
 }  // namespace
@@ -75,6 +76,7 @@ struct FenceService::Impl {
   const FenceOptions options;
   EarlierEpochs earlier{kv, keys, membership, agent, options.grace};
   bool earlier_working = false;
+  Time agent_awaited_until{};
   bool poked = true, stopping = false, fenced = false;
   std::map<NodeName, Seen> seen;         // intents, and since when they stand so
   std::set<NodeName> working;            // a fiber of ours deals with it
@@ -89,7 +91,9 @@ void FenceService::Impl::run() {
     wake.wait_until(next, [&] { return poked || over(); });
     if (over()) return;
     poked = false;
-    next = rt::now() + (look() ? kLook : kIdleLook);
+    const bool busy = look();
+    if (!busy && !poked) agent_awaited_until = {};
+    next = rt::now() + (busy ? kLook : kIdleLook);
   }
 }
 
@@ -299,7 +303,12 @@ void FenceService::start() {
     s.poked = true;
     s.wake.notify_all();
   };
-  s.membership.on_epoch_raised([poke](const NodeName&, Epoch) { poke(); });
+  const auto await_agent = [poke, &s] {
+    if (s.agent) s.agent_awaited_until = rt::now() + kAgentPatience;
+    poke();
+  };
+  await_agent();
+  s.membership.on_epoch_raised([await_agent](const NodeName&, Epoch) { await_agent(); });
   s.membership.on_ended([poke](const NodeName&) { poke(); });
   s.membership.on_fenced([&s] {
     s.fenced = true;
@@ -311,6 +320,10 @@ void FenceService::start() {
 
 std::set<NodeName> FenceService::returning() const {
   return impl_->over() ? std::set<NodeName>() : impl_->earlier.returning();
+}
+
+bool FenceService::expects_arenas() const {
+  return !returning().empty() || (!impl_->over() && rt::now() < impl_->agent_awaited_until);
 }
 
 void FenceService::stop() {

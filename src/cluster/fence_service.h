@@ -34,6 +34,8 @@ class FenceService {
 
   // The rebooted nodes whose earlier arenas only wait for the grace period.
   std::set<NodeName> returning() const;
+  // There is such a node, or a fence agent has just begun its work.
+  bool expects_arenas() const;
 
   struct Impl;
 

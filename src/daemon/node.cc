@@ -257,7 +257,7 @@ struct Node::Impl {
     space->set_nodes(
         [this](const NodeName& node, Epoch epoch) { return membership->is_current(node, epoch); });
     space->set_members([this] { return membership->members(); });
-    space->set_returning([this] { return !fencing->returning().empty(); });
+    space->set_returning([this] { return fencing->expects_arenas(); });
     space->set_read_only(config.fs.read_only);
     if (config.discard)
       space->set_discard(

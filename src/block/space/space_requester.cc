@@ -11,7 +11,6 @@ namespace {
 constexpr Nanos kPeerTimeout = 10s;  // for a node that neither replies nor gets fenced
 constexpr Nanos kBackgroundTimeout = 500ms;
 constexpr Nanos kPendingFreeTimeout = 3s;
-constexpr Nanos kFenceTimeout = 5s;
 constexpr Nanos kLocalWriterTimeout = 2s;
 constexpr Nanos kReplyPollInterval = 10ms;
 constexpr Nanos kClaimPollInterval = 20ms;
@@ -95,7 +94,7 @@ Result<SpaceRequester::Progress> SpaceRequester::await_progress(std::uint64_t bl
       const bool frees_pending = allocator_.pending_blocks() > 0 || inbox_.merges_pending();
       if (!owners_replied(request, replies)) {
         if (request == kNoRequest) return Progress::kMustRequest;
-      } else if ((!frees_pending || rt::now() >= start + kPendingFreeTimeout) && !expects_fence()) {
+      } else if (!frees_pending || rt::now() >= start + kPendingFreeTimeout) {
         return Progress::kExhausted;
       }
     } else if (request == kNoRequest) {
@@ -113,18 +112,6 @@ bool SpaceRequester::owners_replied(Revision request, const RequestQueue::Replie
   return std::ranges::none_of(directory_.owners(), [&](const auto& item) {
     return queue_.reply_due(item.first.first, item.first.second, request, replies);
   });
-}
-
-// A fence agent may be about to end the quarantine of a dead owner's free blocks. The quarantine
-// may also last for days, so this node waits only once for each owner.
-bool SpaceRequester::expects_fence() {
-  std::erase_if(dead_owners_,
-                [this](const auto& item) { return !directory_.owners().contains(item.first); });
-  for (const auto& [owner, holdings] : directory_.owners())
-    if (holdings.free_blocks > 0 && !session_.is_live(owner.first, owner.second))
-      dead_owners_.try_emplace(owner, rt::now() + kFenceTimeout);
-  return std::ranges::any_of(dead_owners_,
-                             [](const auto& item) { return rt::now() < item.second; });
 }
 
 // The caller holds request_mutex_ and withdraws the request.

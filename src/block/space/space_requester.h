@@ -50,7 +50,6 @@ class SpaceRequester {
   Result<bool> collect(std::uint64_t blocks, bool& submitted);
   Result<Progress> await_progress(std::uint64_t blocks, Revision request, Time deadline);
   bool owners_replied(Revision request, const RequestQueue::Replies& replies) const;
-  bool expects_fence();
   Result<void> submit_and_wait(std::uint64_t amount, const Members& nodes, Nanos timeout);
   Result<void> await_frees(const Members& others);
 
@@ -66,7 +65,6 @@ class SpaceRequester {
   std::function<Members()> members_;
   rt::Mutex request_mutex_;  // a node has one request at a time; taken before the ownership lock
   std::uint64_t awaited_ = 0;
-  std::map<ArenaDirectory::Owner, Time> dead_owners_;  // with the end of the wait for each fence
   // Calls are numbered. A call shares the result of any attempt that began after it, so that many
   // writers on a full device cause one search.
   std::uint64_t calls_ = 0;
