@@ -14,7 +14,7 @@ Result<std::size_t> WriteOp::write(const Caller& caller, Ino ino, Handle handle,
   w.sync_follows = (flags.sync || flags.dsync) && !request.direct();
   ETCFS_CHECK(request.begin());
   return d_.router.run(
-      d_.router.of_write(ino, w, request.direct()),
+      Router::of_write(ino, w, request.direct()),
       [&](Router::Remote& remote) { return remote.write(caller, handle, request, w); },
       [&] { return write_here(caller, ino, handle, request, w, buffer); });
 }

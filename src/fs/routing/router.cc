@@ -21,18 +21,24 @@ Router::Operation Router::of_open(Ino ino, int open_flags) {
   return {ino, writes(open_flags) ? Use::kBorrow : Use::kLoan};
 }
 
-// The kernel may split a cached append, and only the lock keeps the parts together. After a
-// forwarded append it does not know where the file ends, so a reader's mapping would raise SIGBUS.
-Router::Operation Router::of_write(Ino ino, const WriteRequest& write, bool direct) const {
-  const bool needs_lock = write.data.size() > forward::kMaxTransferBytes || write.mapped ||
-                          (write.append && (!direct || d_.calls.opens.has_readers(ino)));
-  return {ino, needs_lock ? Use::kStream : Use::kWrite};
+// The kernel may split a cached append, and only the lock keeps the parts together.
+Router::Operation Router::of_write(Ino ino, const WriteRequest& write, bool direct) {
+  const bool needs_lock =
+      write.data.size() > forward::kMaxTransferBytes || write.mapped || (write.append && !direct);
+  return {.ino = ino, .use = needs_lock ? Use::kStream : Use::kWrite, .appends = write.append};
+}
+
+// After a forwarded append the kernel does not know where the file ends, so a mapping of the new
+// bytes would raise SIGBUS. A reader may appear between two attempts.
+bool Router::appends_beside_reader(const Operation& operation) const {
+  return operation.appends && d_.calls.opens.has_readers(operation.ino);
 }
 
 // Each forwarded write waits for a commit, whereas a loan covers all that follow.
 cluster::Sharing::Operation Router::record(Operation& operation) {
   if (const cluster::FamilyHistory* history = d_.sharing.find(operation.ino.family())) {
-    if (operation.use == Use::kWrite && d_.sharing.policy().should_borrow(*history, rt::now()))
+    if (operation.use == Use::kWrite && (appends_beside_reader(operation) ||
+                                         d_.sharing.policy().should_borrow(*history, rt::now())))
       operation.use = Use::kStream;
     const bool exclusive = is_exclusive(operation.use);
     for (const Ino ino : {operation.ino, operation.other})
@@ -55,7 +61,7 @@ bool Router::has_lock(Ino ino, bool exclusive) const {
 
 // Of two serving nodes, the one with the lower name takes the other's directory over.
 std::shared_ptr<forward::Route> Router::choose(const Operation& operation) const {
-  if (operation.use >= Use::kLoan) return nullptr;
+  if (operation.use >= Use::kLoan || appends_beside_reader(operation)) return nullptr;
   std::shared_ptr<forward::Route> route;
   for (const Ino ino : {operation.ino, operation.other}) {
     std::shared_ptr<forward::Route> found = d_.routes.find(ino.family());

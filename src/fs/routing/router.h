@@ -32,10 +32,11 @@ class Router {
     Ino ino;  // the inode, or the directory of the name
     Use use = Use::kRead;
     Ino other{};  // the target directory of a rename
+    bool appends = false;
   };
   static Operation of_change(const NameChange& change);
   static Operation of_open(Ino ino, int open_flags);
-  Operation of_write(Ino ino, const WriteRequest& write, bool direct) const;
+  static Operation of_write(Ino ino, const WriteRequest& write, bool direct);
 
   // `remote` takes a Remote. `local` returns kRerouted if its attempt has allowed that, and another
   // node has begun to serve the family during its wait for a lock. Blocks.
@@ -82,6 +83,7 @@ class Router {
 
   cluster::Sharing::Operation record(Operation& operation);                  // may change the use
   std::shared_ptr<forward::Route> choose(const Operation& operation) const;  // null: this node
+  bool appends_beside_reader(const Operation& operation) const;
   bool has_lock(Ino ino, bool exclusive) const;
   void note_wait(const Operation& operation, Time begin);
 
