@@ -13,10 +13,10 @@ double own_time(const Usage& usage) {
 }
 
 // A node that has only waited so far may be at the start of a burst, or of a single call.
-// A burst shows its speed only when the turns have grown.
+// A burst shows its speed only when the turns have grown, unless its syncs set the pace.
 bool is_known(const SharingTuning& t, const Usage& usage) {
   if (usage.time <= 0 || usage.requests < 0.5) return false;
-  return usage.paused > 0 ||
+  return usage.paused > 0 || usage.syncs >= t.busy_requests ||
          (usage.requests >= t.window_runs && usage.time >= 0.9 * in_seconds(t.window));
 }
 
@@ -183,10 +183,12 @@ bool SharingPolicy::should_serve(std::span<const Sharer> nodes, const Latencies&
                                  Nanos age) const {
   if (t_.mode != SharingMode::kAutomatic) return t_.mode == SharingMode::kForward;
   // Bursts first take turns until ModeCosts has measured those, or a slower service would last.
-  // A node that often syncs waits for commits in either mode.
+  // A node that often syncs waits for commits in either mode, and one that works between its
+  // requests loses little by a round trip.
   const auto bursts = std::ranges::count_if(nodes, [&](const Sharer& node) {
     const Usage& usage = node.usage;
-    return is_in_burst(t_, usage) && usage.syncs * t_.busy_requests < usage.requests;
+    return is_in_burst(t_, usage) && usage.syncs * t_.busy_requests < usage.requests &&
+           own_time(usage) < usage.requests * in_seconds(latencies.round_trip);
   });
   if (bursts > 1 && age < t_.recent) return false;
   const Usage& own = nodes.front().usage;

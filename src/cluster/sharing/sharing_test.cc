@@ -126,6 +126,21 @@ TEST(SharingPolicy, BurstsTakeTurnsUntilThoseAreMeasured) {
   EXPECT_TRUE(kPolicy.should_serve(std::vector(4, paced(20ms, 20ms)), kUsualLatencies, 300ms));
 }
 
+TEST(SharingPolicy, BurstsThatWorkOrSyncBetweenRequestsAreServedAtOnce) {
+  const auto serves = [](const Usage& each) {
+    return kPolicy.should_serve(std::vector(2, Sharer{each}), kUsualLatencies, 300ms);
+  };
+  Usage working{.time = 0.4, .waited = 0.3, .runs = 1, .requests = 100, .exclusive = 50};
+  EXPECT_TRUE(serves(working));
+  working.requests = 1000;
+  EXPECT_FALSE(serves(working));
+  // The time omits that of the syncs.
+  Usage syncing{.time = 0.1, .waited = 0.09, .runs = 1, .requests = 40, .exclusive = 40};
+  EXPECT_FALSE(serves(syncing));
+  syncing.syncs = syncing.commits = 40;
+  EXPECT_TRUE(serves(syncing));
+}
+
 TEST(SharingPolicy, NeitherOneLongWaitNorABusyReaderGetsAService) {
   const Sharer waiting = paced(20ms, 20ms), undisturbed = paced(20ms, Nanos{0});
   EXPECT_FALSE(
