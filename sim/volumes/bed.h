@@ -92,6 +92,7 @@ class VolumeBed {
   Monitor& monitor() { return monitor_; }
   Host& host(std::size_t index) { return hosts_.at(index); }
   std::size_t hosts() const { return hosts_.size(); }
+  bool has_fence_agent() const { return agent_ != nullptr; }
   std::size_t operations() const { return operations_; }
   std::deque<TestVolume>& volumes() { return volumes_; }  // the first is volume 0
   std::deque<TestSnapshot>& snapshots() { return snapshots_; }

@@ -373,7 +373,10 @@ bool run_step(VolumeBed& bed, Request request, Fault fault, unsigned transaction
   Trap trap(bed, actor, peer, fault, transaction);
   const int error = send_request(bed, request, volume, snapshot, clone);
   const bool takes_snapshot = request == Request::kSnapshot || request == Request::kRollBack;
-  const bool excused = is_explained(error) || (takes_snapshot && error == EBUSY);
+  // The dead peer may own the only arena, and without an agent nobody waits for its return.
+  const bool lacks_space = fault == Fault::kPeerCrash && !bed.has_fence_agent();
+  const bool excused = is_explained(error) || (takes_snapshot && error == EBUSY) ||
+                       (lacks_space && error == ENOSPC);
   if (!excused) cluster.require(error, "the request (" + bed.last_message() + ")");
   bed.await("the jobs of the request", no_jobs);
   const bool injected = trap.finish();
@@ -429,8 +432,9 @@ SimReport simulate_volumes(const SimOptions& options) {
   SimReport report;
   add_run(report, Cluster::run(setup, [&](Cluster& cluster) {
             VolumeBed bed(cluster, bed_options);
-            // A dead node's arenas are unusable until it is back.
-            Workload(bed, options, layout < 2, report).run();
+            // Without an agent, a dead node's arenas are unusable until it is back.
+            const bool scarce = layout < 2 || (options.crashes && !bed.has_fence_agent());
+            Workload(bed, options, scarce, report).run();
             report.operations = bed.operations();
           }));
   return report;
