@@ -99,17 +99,18 @@ class Progress(testbed.Case):
             self.assertIn("2044", os.listdir(fd))
 
 
+@contextlib.contextmanager
+def etcd_stopped(bed):
+    pid = bed.pid_file("etcd-0")
+    testbed.kill_recorded(pid, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        testbed.kill_recorded(pid, signal.SIGCONT)
+
+
 class EtcdAway(testbed.Case):
     nodes = ("a", "b")
-
-    @contextlib.contextmanager
-    def etcd_stopped(self):
-        pid = self.bed.pid_file("etcd-0")
-        testbed.kill_recorded(pid, signal.SIGSTOP)
-        try:
-            yield
-        finally:
-            testbed.kill_recorded(pid, signal.SIGCONT)
 
     def assert_mount_point_answers(self):
         for user in (0, 1000):
@@ -119,7 +120,7 @@ class EtcdAway(testbed.Case):
     def test_the_mount_point_answers(self):
         self.bed.remount("b")
         os.chmod(self.a, 0o755)  # node a has the root's lock
-        with self.etcd_stopped():
+        with etcd_stopped(self.bed):
             self.assert_mount_point_answers()
             self.assertIn(str(self.b), run(["ls", "-ld", self.b], timeout=20).stdout)
 
@@ -128,7 +129,7 @@ class EtcdAway(testbed.Case):
         testbed.syncfs(self.b)
         blocks = os.statvfs(self.b).f_blocks
         with Team() as team, Team() as victims:
-            with self.etcd_stopped():
+            with etcd_stopped(self.bed):
                 self.bed.kill_serving("b")
                 team.go("patient", os.mkdir, self.b / "made")
                 killed = victims.go("killed", os.truncate, self.b / "kept", 0)
@@ -138,6 +139,11 @@ class EtcdAway(testbed.Case):
                 self.assertTrue(killed.read(15))
             team.join()
         self.assertEqual((True, b"kept"), ((self.a / "made").is_dir(), (self.a / "kept").read_bytes()))
+
+
+class LocksElsewhere(testbed.Case):
+    nodes = ("a", "b")
+    mount_args = ("-o", "nopeer-channel")  # node b could serve a directory, and would then need no etcd
 
     def test_waiting_processes_can_be_killed(self):
         calls = {
@@ -170,7 +176,7 @@ class EtcdAway(testbed.Case):
                 (self.a / name / "f").write_bytes(b"kept")
                 os.utime(self.a / name)
             testbed.syncfs(self.a)
-            with self.etcd_stopped():
+            with etcd_stopped(self.bed):
                 go[0] = 1
                 time.sleep(3)
                 self.assertEqual([], [w.name for w in workers if w.read(0)])
