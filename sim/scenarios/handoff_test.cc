@@ -161,7 +161,7 @@ TEST(Handoff, HotFilesMoveWithTheirDirectory) {
 TEST(Handoff, LargeDirectoryIsCurrentWhateverHappenedToItsHistory) {
   for (const std::string_view event : {"nothing", "unmount", "crash", "long turn", "many turns"}) {
     SCOPED_TRACE(event);
-    scenario({}, [&](Cluster& cluster) {
+    scenario(with_handoffs(), [&](Cluster& cluster) {
       Mount &a = cluster.mount("a"), &b = cluster.mount("b"), &c = cluster.mount("c");
       for (int i = 0; i < 600; i++) ASSERT_EQ(a.create(numbered("f", i)), 0);
       ASSERT_EQ(b.create("by b"), 0);
