@@ -706,7 +706,7 @@ REJOIN_MUTATIONS = [
      "ACoveredAttribute"),
     ("rejoin: a holder keeps failing descriptors", STOPPER, "failing.contains(holder.pid)", "false", "AHolderThat"),
     ("rejoin: a holder outlives its changes", REJOIN, "d_.stopper.note_discarded(write.authors);", "", "AHolderThat"),
-    ("rejoin: an OFD lock counts as a POSIX lock", PROCESSES, " && *sharer.ofd_owner != owner.id", "", "APosixLock"),
+    ("rejoin: an OFD lock counts as a POSIX lock", PROCESSES, "*sharer.ofd_owner != owner.id", "true", "APosixLock"),
     ("rejoin: the mark of an existing file ends", "src/fs/rejoin/mark_sweeper.cc", "record->nlink == 0", "true",
      "AMarkEnds"),
     ("rejoin: an interrupted fsync leaves an error", "src/fs/data/syncer.cc",
@@ -829,7 +829,7 @@ add_directed([
 ], "scenario_test Health")
 add_directed([
     ("stall: a mapped page keeps the family", "src/fs/kernel/release_gate.cc", "rt::now() >= stalled_at",
-     "rt::now() >= stalled_at + 1h", "AMappedPage"),
+     "rt::now() >= stalled_at + 3600s", "AMappedPage"),
 ], "scenario_test SickPeer")
 add_directed([
     ("rename: the kernel has moved the same directory", "src/fs/kernel/name_requests.cc",

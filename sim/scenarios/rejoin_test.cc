@@ -134,6 +134,19 @@ TEST(Rejoin, ALockThatAnotherNodeHadIsLostWithItsChanges) {
   }
 }
 
+TEST(Rejoin, ALockThatAnotherNodeHadStaysLostAfterThePlaceholdersExpire) {
+  with_pair([](Pair& p) {
+    EXPECT_EQ(p.a.lock(p.lock, kExclusive), 0);
+    rt::sleep_for(1s);
+    p.cut();
+    p.lock_on_b(kExclusive);
+    rt::sleep_for(70s);
+    p.lock_on_b(kExclusive);  // this moves the list from the key into memory
+    p.heal();
+    EXPECT_TRUE(p.a.holds_lost_lock(p.lock));
+  });
+}
+
 TEST(Rejoin, AYoungLockNeedsTheHistory) {
   for (const bool compacted : {false, true}) {
     with_pair([compacted](Pair& p) {
@@ -394,6 +407,11 @@ TEST(Rejoin, AChownIsRepeatedForAUserThatHasGotALimitMeanwhile) {
       EXPECT_EQ(p.a.write(file, block * kBlockBytes, "old"), 0);
     EXPECT_EQ(p.a.syncfs(), 0);
     p.cut();
+    // Release 0.2 stores no block count, so the repeated change must load the extents.
+    const std::string key = p.cluster.keys().inode(file.ino);
+    meta::Inode record = *meta::decode_inode(p.cluster.etcd().range({key}, {})->kvs.at(0).value);
+    record.external_blocks = 0;
+    EXPECT_TRUE(p.cluster.etcd().txn({.success = {meta::PutOp{key, meta::encode(record)}}}).done());
     EXPECT_EQ(p.a.write(file, kBlockBytes, "new"), 0);
     const auto chown = [&]() -> Result<void> {
       ETCFS_CHECK(p.a.fs().setattr({}, file.ino, {.uid = 7}));

@@ -534,28 +534,31 @@ TEST(CloneRace, TheCloneAndTheSnapshotAreRemovedTogether) {
       });
 }
 
+// Without pin chains, only the transaction that deletes the pins looks for an intent.
 TEST(CloneRace, TheOriginIsReleasedWhileASnapshotOfTheCloneIsCreated) {
-  play({}, [](Scene& s) {
-    TestSnapshot& origin = s.snapshot(s.a, s.volume);
-    TestVolume& clone = s.new_volume();
-    s.ok(s.clone(s.a, clone, origin));
-    s.ok(s.remove(s.a, origin));
-    s.settle();
-    s.unlink(s.a, s.volume, 0);
-    s.write(s.a, s.volume, 1, 1);
-    s.settle();
-    TestSnapshot& second = s.new_snapshot(clone);
-    const Barrier barrier(s.b, Barrier::kBeforeWrite, s.all("pin"));
-    const auto creation = s.begin([&] { return s.create(s.b, second); });
-    barrier.await(s);
-    s.ok(s.remove(s.a, clone));
-    rt::sleep_for(2s);
-    EXPECT_TRUE(s.has(s.all("pin")));
-    s.reuse_free_blocks(s.a);
-    barrier.open();
-    const int error = s.join(creation);
-    EXPECT_TRUE(error == 0 || error == ENOENT) << error;
-  });
+  for (const std::uint64_t without :
+       {std::uint64_t{0}, meta::kFeatureRetention | meta::kFeatureAdoption})
+    play({.without_features = without}, [](Scene& s) {
+      TestSnapshot& origin = s.snapshot(s.a, s.volume);
+      TestVolume& clone = s.new_volume();
+      s.ok(s.clone(s.a, clone, origin));
+      s.ok(s.remove(s.a, origin));
+      s.settle();
+      s.unlink(s.a, s.volume, 0);
+      s.write(s.a, s.volume, 1, 1);
+      s.settle();
+      TestSnapshot& second = s.new_snapshot(clone);
+      const Barrier barrier(s.b, Barrier::kBeforeWrite, s.all("pin"));
+      const auto creation = s.begin([&] { return s.create(s.b, second); });
+      barrier.await(s);
+      s.ok(s.remove(s.a, clone));
+      rt::sleep_for(2s);
+      EXPECT_TRUE(s.has(s.all("pin")));
+      s.reuse_free_blocks(s.a);
+      barrier.open();
+      const int error = s.join(creation);
+      EXPECT_TRUE(error == 0 || error == ENOENT) << error;
+    });
 }
 
 TEST(CloneRace, RecordsOfAnInterruptedLoadArriveLate) {
