@@ -1,6 +1,7 @@
 #include "sim/scenarios/damage.h"
 
 #include <fmt/format.h>
+#include <fmt/ranges.h>
 
 #include <cerrno>
 

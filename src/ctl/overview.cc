@@ -1,5 +1,6 @@
 #include "ctl/overview.h"
 
+#include <fmt/ranges.h>
 #include <spdlog/fmt/fmt.h>
 
 #include <algorithm>

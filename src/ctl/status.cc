@@ -1,4 +1,5 @@
 // status: one look at a filesystem: its etcd, its device, its nodes.
+#include <fmt/ranges.h>
 #include <spdlog/fmt/fmt.h>
 
 #include <algorithm>

@@ -3,6 +3,7 @@
 // A node joins by raising its epoch/ key and reads super again afterwards. The transaction below
 // requires all epoch/ keys to be unchanged since the heartbeats were read. A joining node therefore
 // either fails that transaction or sees the new bits.
+#include <fmt/ranges.h>
 #include <spdlog/fmt/fmt.h>
 
 #include "block/compact_maps.h"

@@ -1,6 +1,7 @@
 #include "daemon/upgrade.h"
 
 #include <fcntl.h>
+#include <fmt/ranges.h>
 #include <poll.h>
 #include <sys/mman.h>
 #include <sys/wait.h>

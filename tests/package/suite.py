@@ -9,6 +9,7 @@
   guide       the commands of docs/install.md: three TLS etcd members and two hosts
   source12    git clone of HEAD, cmake, build, install and mount on Debian 12
   source13    the same on Debian 13
+  testing     the same on Debian testing, whose compiler and libraries are the newest
 
 These parts run only if they are named:
 
@@ -243,6 +244,9 @@ class Source(Case):
     def test_debian13(self):
         self.check("trixie")
 
+    def test_debian_testing(self):
+        self.check("forky")
+
 
 class Workflow(unittest.TestCase):
     def test_actionlint(self):
@@ -251,7 +255,8 @@ class Workflow(unittest.TestCase):
 
 DEFAULT_PARTS = {"deb": "__main__.Deb", "rpm": "rpms.Rpm", "tarball": "__main__.Tarball",
                  "repository": "repositories.Repository", "arguments": "arguments.Arguments", "guide": "__main__.Guide",
-                 "source12": "__main__.Source.test_debian12", "source13": "__main__.Source.test_debian13"}
+                 "source12": "__main__.Source.test_debian12", "source13": "__main__.Source.test_debian13",
+                 "testing": "__main__.Source.test_debian_testing"}
 PARTS = {**DEFAULT_PARTS, "arm64": "arm64.Arm64", "workflow": "__main__.Workflow"}
 
 

@@ -1,5 +1,6 @@
 #include "block/reservations/operations.h"
 
+#include <fmt/ranges.h>
 #include <spdlog/fmt/fmt.h>
 
 #include <set>

@@ -1,5 +1,6 @@
 // etcfsctl doctor: the checks of the host, the device and the filesystem, and the report.
 #include <fcntl.h>
+#include <fmt/ranges.h>
 #include <spdlog/fmt/fmt.h>
 #include <sys/syscall.h>
 #include <sys/utsname.h>

@@ -1,6 +1,7 @@
 #include "ctl/doctor/server_checks.h"
 
 #include <fmt/format.h>
+#include <fmt/ranges.h>
 #include <sys/wait.h>
 
 #include <algorithm>

@@ -1,5 +1,6 @@
 // etcfsctl locks: the holders and waiters of cluster locks and advisory locks, by path.
 #include <fcntl.h>
+#include <fmt/ranges.h>
 #include <poll.h>
 #include <spdlog/fmt/fmt.h>
 #include <sys/stat.h>

@@ -1,4 +1,5 @@
 // etcfsctl qualify: the command line, the signals, and what this host finds out alone.
+#include <fmt/ranges.h>
 #include <spdlog/fmt/fmt.h>
 
 #include <algorithm>

@@ -1,5 +1,6 @@
 // etcfsctl destroy. `super` is deleted first, so nobody can mount what an interrupted run leaves,
 // and a second run deletes the rest.
+#include <fmt/ranges.h>
 #include <spdlog/fmt/fmt.h>
 
 #include "base/text.h"

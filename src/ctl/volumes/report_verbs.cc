@@ -1,6 +1,7 @@
 #include "ctl/volumes/report_verbs.h"
 
 #include <fmt/format.h>
+#include <fmt/ranges.h>
 
 #include "base/text.h"
 #include "ctl/replication/links.h"

@@ -1,5 +1,7 @@
 #include "daemon/lifecycle/host_backend.h"
 
+#include <fmt/ranges.h>
+
 #include "base/log.h"
 #include "block/identity.h"
 #include "block/uring_files.h"

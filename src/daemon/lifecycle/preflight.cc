@@ -1,5 +1,7 @@
 #include "daemon/lifecycle/preflight.h"
 
+#include <fmt/ranges.h>
+
 #include "base/log.h"
 #include "block/stamps/device_check.h"
 #include "fs/damage/vital_records.h"

@@ -1,5 +1,6 @@
 #include "daemon/options/long_options.h"
 
+#include <fmt/ranges.h>
 #include <sys/mount.h>
 
 #include <algorithm>

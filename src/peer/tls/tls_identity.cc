@@ -15,11 +15,11 @@ using Certificate = std::unique_ptr<X509, FreeWith<X509_free>>;
 Certificate self_signed(EVP_PKEY* key) {
   Certificate certificate(X509_new());
   X509* const x = certificate.get();
-  const auto* name = reinterpret_cast<const unsigned char*>("etcfs");
+  const std::unique_ptr<X509_NAME, FreeWith<X509_NAME_free>> name(X509_NAME_new());
+  const auto* text = reinterpret_cast<const unsigned char*>("etcfs");
   const bool made =
-      x &&
-      X509_NAME_add_entry_by_txt(X509_get_subject_name(x), "CN", MBSTRING_ASC, name, -1, -1, 0) &&
-      X509_set_issuer_name(x, X509_get_subject_name(x)) &&
+      x && name && X509_NAME_add_entry_by_txt(name.get(), "CN", MBSTRING_ASC, text, -1, -1, 0) &&
+      X509_set_subject_name(x, name.get()) && X509_set_issuer_name(x, name.get()) &&
       ASN1_INTEGER_set(X509_get_serialNumber(x), 1) && ASN1_TIME_set(X509_getm_notBefore(x), 0) &&
       ASN1_TIME_set(X509_getm_notAfter(x), 0) && X509_set_pubkey(x, key) &&
       X509_sign(x, key, EVP_sha256()) > 0;
