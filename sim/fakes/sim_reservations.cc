@@ -20,7 +20,7 @@ bool SimReservedDisk::may_write(const std::string& host, const std::string& path
 }
 
 block::ReservationState SimReservedDisk::state() const {
-  block::ReservationState state{.persistent = kind_ == SimTarget::kScsi};
+  block::ReservationState state{.persistent = kind_ != SimTarget::kNvme};
   if (!holder_.empty()) state.type = block::ReservationType::kAllRegistrants;
   for (const auto& [sender, key] : keys_) state.keys.push_back(key);
   return state;

@@ -14,6 +14,7 @@ namespace etcfs::sim {
 
 enum class SimTarget {
   kScsi,  // SPC-4: a registration per path, and every registrant may reserve again
+  kScsiAllPorts,  // the same with one registration per host, as on EMC's VNX
   kNvme,  // Linux's nvmet: a registration per host, and only the first holder may reserve again
 };
 

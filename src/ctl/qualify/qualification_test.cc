@@ -26,8 +26,9 @@ void on_site(sim::SimTarget kind, const std::function<void(Site&)>& script) {
   EXPECT_TRUE(finished);
 }
 
-void on_both_targets(const std::function<void(Site&)>& script) {
-  for (const auto kind : {sim::SimTarget::kScsi, sim::SimTarget::kNvme}) on_site(kind, script);
+void on_all_targets(const std::function<void(Site&)>& script) {
+  using enum sim::SimTarget;
+  for (const auto kind : {kScsi, kScsiAllPorts, kNvme}) on_site(kind, script);
 }
 
 // Calls `fault` at every `stride`-th transaction of a run, each time in a new run.
@@ -44,7 +45,7 @@ void at_each_step(const std::function<void(Site&, Host&, Host&)>& fault, std::ui
 }
 
 TEST(Qualify, ASharedDiskWithReservationsIsSuitableAndKeepsItsContents) {
-  on_both_targets([](Site& site) {
+  on_all_targets([](Site& site) {
     site.fill(kFirstScratchBlock, kScratchBlocks, 'x');
     Host &a = site.start("a"), &b = site.start("b");
     b.paths.set_path("sdb", sim::SimReservations::Path::kUp);
@@ -109,7 +110,7 @@ TEST(Qualify, NamesWhatTheReservationsLack) {
            {{kReplace}, "pr-replace", "'ignore existing key'"},
            {{kPreempt, kPreemptWithoutAbort}, "pr-fence", "rejects PREEMPT, with and without"},
            {{kPreempt}, "pr-abort", "no PREEMPT AND ABORT", true}})
-    on_both_targets([&](Site& site) {
+    on_all_targets([&](Site& site) {
       for (const auto action : lack.rejected) site.target.reject(action);
       Host &a = site.start("a"), &b = site.start("b");
       site.expect_clean();
@@ -122,7 +123,7 @@ TEST(Qualify, NamesWhatTheReservationsLack) {
 }
 
 TEST(Qualify, ReservationsThatShutNobodyOutDoNotFence) {
-  on_both_targets([](Site& site) {
+  on_all_targets([](Site& site) {
     site.enforces = false;
     Host& a = site.start("a");
     site.start("b");
@@ -133,7 +134,7 @@ TEST(Qualify, ReservationsThatShutNobodyOutDoNotFence) {
 }
 
 TEST(Qualify, HostsWithOneInitiatorNameDoNotFence) {
-  on_both_targets([](Site& site) {
+  on_all_targets([](Site& site) {
     Host& a = site.start("a");
     site.start("b", nullptr, "a");
     site.expect_clean();
@@ -176,7 +177,7 @@ TEST(Qualify, AThirdHostIsRefused) {
 }
 
 TEST(Qualify, AKeyThatAppearsDuringTheWaitIsLeftAlone) {
-  on_both_targets([](Site& site) {
+  on_all_targets([](Site& site) {
     Host& a = site.start("a");
     rt::sleep_for(60s);
     ASSERT_TRUE(site.target.execute("a", "sda", {kRegister, 0xabc}));

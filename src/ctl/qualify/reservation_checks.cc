@@ -78,14 +78,22 @@ class ReservationTrial {
     return finding(trial_.hosts.at(seat) + ": " + problem);
   }
 
-  Result<void> on_all_paths(const char* command, Action action, int seat) {
+  Result<void> replace_key(int seat) {
     for (const std::string& path : device_.paths())
-      ETCFS_CHECK(accepted(command, device_.send(path, {action, key(seat)})));
+      ETCFS_CHECK(accepted("REGISTER with 'ignore existing key'",
+                           device_.send(path, {Action::kReplace, key(seat)})));
     return {};
   }
 
+  // Some arrays share one registration among a host's paths, and refuse a second plain REGISTER.
   Result<void> register_host(int seat) {
-    return on_all_paths("REGISTER with 'persist through power loss'", Action::kRegister, seat);
+    bool first = true;
+    for (const std::string& path : device_.paths())
+      ETCFS_CHECK(accepted("REGISTER with 'persist through power loss'",
+                           std::exchange(first, false)
+                               ? device_.send(path, {Action::kRegister, key(seat)})
+                               : block::register_path(device_, path, key(seat))));
+    return {};
   }
 
   Result<void> require_keys(bool first, bool second) {
@@ -122,10 +130,7 @@ class ReservationTrial {
 
   Result<void> replace_keys() {
     use_ = KeyUse::kReplacement;
-    for (const int seat : {0, 1})
-      ETCFS_CHECK(on(seat, [&] {
-        return on_all_paths("REGISTER with 'ignore existing key'", Action::kReplace, seat);
-      }));
+    for (const int seat : {0, 1}) ETCFS_CHECK(on(seat, [&] { return replace_key(seat); }));
     return on(0, [&] { return require_keys(true, true); });
   }
 
