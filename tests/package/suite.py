@@ -84,6 +84,16 @@ class Deb(Case):
         self.unmount_and_check()
         self.assertIsNone(bystander.poll())
 
+    def test_names_from_a_module_that_the_bundled_glibc_cannot_load(self):
+        self.install_on("trixie")
+        self.root.install("libnss-systemd")
+        self.sh("mkdir /etc/userdb; cd /etc/userdb; ln -s alice.user 4242.user; "
+                """echo '{"userName": "alice", "uid": 4242, "gid": 4242}' >alice.user""")
+        self.create_and_mount()
+        self.sh("etcfsctl volume create /mnt/a/v; etcfsctl quota set /mnt/a/v --user alice --size 1M")
+        self.assertRegex(self.sh("etcfsctl quota report /mnt/a/v"), r"user +4242 .* alice\n")
+        self.unmount_and_check()
+
     def test_log_rotation(self):
         self.enter(debian12_with_package())
         self.root.install("logrotate")

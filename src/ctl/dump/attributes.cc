@@ -3,12 +3,10 @@
 #include <archive_entry.h>
 #include <endian.h>
 #include <fmt/format.h>
-#include <grp.h>
 #include <linux/limits.h>
 #include <linux/posix_acl.h>
 #include <linux/posix_acl_xattr.h>
 #include <openssl/evp.h>
-#include <pwd.h>
 #include <sys/stat.h>
 #include <sys/sysmacros.h>
 
@@ -19,6 +17,7 @@
 #include <map>
 
 #include "base/text.h"
+#include "ctl/process/accounts.h"
 #include "fs/permissions/permissions.h"
 #include "meta/schema/xattrs.h"
 
@@ -96,16 +95,7 @@ void add_acl(archive_entry* entry, int type, std::string_view bytes) {
 
 std::optional<std::uint64_t> id_of_name(const std::string& name, bool group) {
   if (const auto number = parse_number(name)) return number;
-  std::vector<char> buffer(256 * kKiB);
-  if (group) {
-    struct group record {
-    }, *found = nullptr;
-    ::getgrnam_r(name.c_str(), &record, buffer.data(), buffer.size(), &found);
-    return found ? std::optional<std::uint64_t>(record.gr_gid) : std::nullopt;
-  }
-  passwd record{}, *found = nullptr;
-  ::getpwnam_r(name.c_str(), &record, buffer.data(), buffer.size(), &found);
-  return found ? std::optional<std::uint64_t>(record.pw_uid) : std::nullopt;
+  return account_id(group ? AccountKind::kGroup : AccountKind::kUser, name);
 }
 
 // The form is [default:]TAG:NAME:PERMISSIONS[:ID]. Returns false if `text` has another.

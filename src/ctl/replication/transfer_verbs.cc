@@ -55,7 +55,7 @@ class Session {
     ETCFS_CHECK(site_.emplace(std::make_shared<LocalMount>(found.mountpoint, progress_))
                     .select(found.volume));
     ETCFS_CHECK(reader_.open_device(options_.device));
-    ETCFS_CHECK(transport_.start(options_.route));
+    ETCFS_CHECK(transport_.connect(options_.route));
     pipe_.emplace(transport_.input(), transport_.output(), "the destination",
                   options_.idle_timeout);
     channel_.emplace(*pipe_, pipe_->peer());

@@ -1,10 +1,10 @@
 // Transport: the child process whose standard input and output lead to `volume receive`.
 #pragma once
 
+#include <filesystem>
 #include <string>
-#include <vector>
 
-#include "block/uring_files.h"
+#include "ctl/process/piped_child.h"
 
 namespace etcfs::ctl::replication {
 
@@ -13,23 +13,14 @@ struct Route {
   std::string via, command;
 };
 
-class Transport {
+class Transport : public PipedChild {
  public:
-  Transport() = default;
-  Transport(const Transport&) = delete;
-  ~Transport() { close(); }
-
-  Result<void> start(const Route& route);
-  int input() const { return input_.get(); }
-  int output() const { return output_.get(); }
-
-  // Closes both pipes and waits for the child, which is killed if it lingers. Returns how it ended,
-  // or nothing if that was with success.
-  std::string close();
-
- private:
-  block::Fd input_, output_;
-  pid_t child_ = 0;
+  Result<void> connect(const Route& route) {
+    if (!route.via.empty()) return start({"/bin/sh", "-c", route.via + " etcfsctl volume receive"});
+    if (!route.command.empty()) return start({"/bin/sh", "-c", route.command});
+    std::error_code ignored;
+    return start({std::filesystem::read_symlink("/proc/self/exe", ignored), "volume", "receive"});
+  }
 };
 
 }  // namespace etcfs::ctl::replication

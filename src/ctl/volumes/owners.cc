@@ -1,39 +1,31 @@
 #include "ctl/volumes/owners.h"
 
 #include <fmt/format.h>
-#include <grp.h>
-#include <pwd.h>
 
-#include <cerrno>
 #include <charconv>
 
 #include "base/text.h"
+#include "ctl/process/accounts.h"
 
 namespace etcfs::ctl {
 namespace {
 
 using meta::Owner;
 
-// Calls one of getpwnam_r and its relatives, and passes the entry to `take` if there is one.
-template <class Entry, class Key, class Take>
-void look_up_account(int (*get)(Key, Entry*, char*, std::size_t, Entry**), Key key, Take take) {
-  for (std::vector<char> buffer(16 * kKiB); buffer.size() <= 64 * kMiB;
-       buffer.resize(2 * buffer.size())) {
-    Entry entry{};
-    Entry* found = nullptr;
-    if (get(key, &entry, buffer.data(), buffer.size(), &found) == ERANGE) continue;
-    if (found != nullptr) take(*found);
-    return;
-  }
+AccountKind account_kind(Owner::Kind kind) {
+  return kind == Owner::Kind::kUser ? AccountKind::kUser : AccountKind::kGroup;
 }
 
-std::string account_name(Owner owner) {
-  std::string name;
-  if (owner.kind == Owner::Kind::kUser)
-    look_up_account(::getpwuid_r, owner.id, [&](const passwd& user) { name = user.pw_name; });
-  else
-    look_up_account(::getgrgid_r, owner.id, [&](const group& of) { name = of.gr_name; });
-  return name;
+std::map<Owner, std::string> owner_names(const std::vector<meta::OwnerInfo>& owners, bool numeric) {
+  std::map<Owner, std::string> names;
+  if (numeric) return names;
+  for (const Owner::Kind kind : {Owner::Kind::kUser, Owner::Kind::kGroup}) {
+    std::vector<std::uint32_t> ids;
+    for (const meta::OwnerInfo& info : owners)
+      if (info.owner.kind == kind) ids.push_back(info.owner.id);
+    for (const auto& [id, name] : account_names(account_kind(kind), ids)) names[{kind, id}] = name;
+  }
+  return names;
 }
 
 }  // namespace
@@ -50,10 +42,8 @@ Result<Owner> parse_owner_argument(Owner::Kind kind, const std::string& text) {
         number == UINT32_MAX)
       return invalid(in_quotes(text) + " is above the largest ID, 4294967294");
     id = number;
-  } else if (kind == Owner::Kind::kUser) {
-    look_up_account(::getpwnam_r, text.c_str(), [&](const passwd& user) { id = user.pw_uid; });
   } else {
-    look_up_account(::getgrnam_r, text.c_str(), [&](const group& of) { id = of.gr_gid; });
+    id = account_id(account_kind(kind), text);
   }
   if (id) return Owner{kind, *id};
   return invalid(fmt::format("this host knows no {} {}; pass its number", owner_kind_name(kind),
@@ -66,11 +56,12 @@ Json& add_owners(Json& json, const std::vector<meta::OwnerInfo>& owners, bool nu
     known ? json.field(key, static_cast<std::uint64_t>(std::max<std::int64_t>(value, 0)))
           : json.null_field(key);
   };
+  auto names = owner_names(owners, numeric);
   json.begin_array("owners");
   for (const auto& [owner, usage, limit, metadata, metadata_limit] : owners) {
     json.begin_object().field("kind", owner_kind_name(owner.kind));
     json.field("id", std::uint64_t{owner.id});
-    const std::string name = numeric ? "" : account_name(owner);
+    const std::string& name = names[owner];
     name.empty() ? json.null_field("name") : json.field("name", name);
     const bool counted = !after_set || limit != meta::Amount{};
     number("used_bytes", counted, usage.blocks * std::int64_t{kBlockBytes});
@@ -86,8 +77,9 @@ Json& add_owners(Json& json, const std::vector<meta::OwnerInfo>& owners, bool nu
 
 std::string owners_as_table(const std::vector<meta::OwnerInfo>& owners, bool numeric) {
   Table table({"KIND", "ID", "USED", "SIZE LIMIT", "INODES", "INODE LIMIT", "NAME"});
+  auto names = owner_names(owners, numeric);
   for (const auto& [owner, usage, limit, metadata, metadata_limit] : owners) {
-    const std::string name = numeric ? "" : account_name(owner);
+    const std::string& name = names[owner];
     table.row({owner_kind_name(owner.kind), std::to_string(owner.id), size_text(usage.blocks),
                limit.blocks == 0 ? "-" : size_text(limit.blocks), std::to_string(usage.inodes),
                limit.inodes == 0 ? "-" : std::to_string(limit.inodes), name.empty() ? "-" : name});

@@ -1,4 +1,4 @@
-#include "ctl/replication/transport.h"
+#include "ctl/process/piped_child.h"
 
 #include <fcntl.h>
 #include <fmt/format.h>
@@ -7,32 +7,26 @@
 
 #include <array>
 #include <csignal>
-#include <filesystem>
 
 #include "rt/rt.h"
 
-namespace etcfs::ctl::replication {
+namespace etcfs::ctl {
 namespace {
 
-constexpr int kTransportPipeBytes = 1 << 20;
+constexpr int kChildPipeBytes = 1 << 20;
 constexpr Nanos kExitTime = 10s, kExitPoll = 2ms;
 
 // The end to read from comes first.
 Result<std::array<block::Fd, 2>> make_pipe() {
   std::array<int, 2> ends{};
   if (::pipe2(ends.data(), O_CLOEXEC) != 0) return system_failure("cannot create a pipe");
-  ::fcntl(ends[0], F_SETPIPE_SZ, kTransportPipeBytes);
+  ::fcntl(ends[0], F_SETPIPE_SZ, kChildPipeBytes);
   return std::array{block::Fd(ends[0]), block::Fd(ends[1])};
 }
 
 }  // namespace
 
-Result<void> Transport::start(const Route& route) {
-  std::error_code ignored;
-  std::vector<std::string> arguments{std::filesystem::read_symlink("/proc/self/exe", ignored),
-                                     "volume", "receive"};
-  if (!route.command.empty()) arguments = {"/bin/sh", "-c", route.command};
-  if (!route.via.empty()) arguments = {"/bin/sh", "-c", route.via + " etcfsctl volume receive"};
+Result<void> PipedChild::start(std::vector<std::string> arguments) {
   ETCFS_TRY(auto down, make_pipe());
   ETCFS_TRY(auto up, make_pipe());
   std::vector<char*> words;
@@ -52,7 +46,7 @@ Result<void> Transport::start(const Route& route) {
   ::posix_spawnattr_init(&attributes);
   ::posix_spawnattr_setsigdefault(&attributes, &defaults);
   ::posix_spawnattr_setflags(&attributes, POSIX_SPAWN_SETSIGDEF);
-  const int error = ::posix_spawn(&child_, words[0], &actions, &attributes, words.data(), environ);
+  const int error = ::posix_spawnp(&child_, words[0], &actions, &attributes, words.data(), environ);
   ::posix_spawnattr_destroy(&attributes);
   ::posix_spawn_file_actions_destroy(&actions);
   if (error != 0) {
@@ -66,7 +60,7 @@ Result<void> Transport::start(const Route& route) {
   return {};
 }
 
-std::string Transport::close() {
+std::string PipedChild::close() {
   output_ = block::Fd();
   input_ = block::Fd();
   const pid_t child = std::exchange(child_, 0);
@@ -82,4 +76,19 @@ std::string Transport::close() {
   return WEXITSTATUS(status) == 0 ? "" : fmt::format("exited with status {}", WEXITSTATUS(status));
 }
 
-}  // namespace etcfs::ctl::replication
+std::string PipedChild::read_to_end() {
+  output_ = block::Fd();
+  std::string text;
+  std::array<char, 16 * kKiB> buffer{};
+  for (ssize_t got = 0; (got = ::read(input_.get(), buffer.data(), buffer.size())) != 0;)
+    if (got > 0)
+      text.append(buffer.data(), static_cast<std::size_t>(got));
+    else if (errno != EINTR)
+      break;
+  input_ = block::Fd();
+  while (::waitpid(child_, nullptr, 0) < 0 && errno == EINTR) continue;
+  child_ = 0;
+  return text;
+}
+
+}  // namespace etcfs::ctl
