@@ -42,6 +42,10 @@ if [ -e /usr/local/sbin/etcfs ]; then
     "and its mounts were not reloaded; see /usr/share/doc/etcfs/docs/install.md" >&2
 fi
 
+# A kickstart or an image build may install the policy after this package.
+%posttrans
+/usr/libexec/etcfs/selinux-module install || true
+
 %preun
 # The argument is the number of versions that remain.
 if [ "$1" = 0 ]; then /usr/libexec/etcfs/running-mounts prepare-removal || true; fi
@@ -60,6 +64,9 @@ if [ "$1" = 0 ] && [ -d /run/systemd/system ]; then systemctl daemon-reload || t
 /usr/bin/*
 /usr/sbin/*
 /usr/lib/etcfs
+%dir /usr/lib/firewalld
+%dir /usr/lib/firewalld/services
+/usr/lib/firewalld/services/etcfs.xml
 /usr/lib/systemd/system/*
 /usr/libexec/etcfs
 /usr/share/etcfs
