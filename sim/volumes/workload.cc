@@ -375,8 +375,8 @@ bool run_step(VolumeBed& bed, Request request, Fault fault, unsigned transaction
   const bool takes_snapshot = request == Request::kSnapshot || request == Request::kRollBack;
   // The dead peer may own the only arena, and without an agent nobody waits for its return.
   const bool lacks_space = fault == Fault::kPeerCrash && !bed.has_fence_agent();
-  const bool excused = is_explained(error) || (takes_snapshot && error == EBUSY) ||
-                       (lacks_space && error == ENOSPC);
+  const bool excused =
+      is_explained(error) || (takes_snapshot && error == EBUSY) || (lacks_space && error == ENOSPC);
   if (!excused) cluster.require(error, "the request (" + bed.last_message() + ")");
   bed.await("the jobs of the request", no_jobs);
   const bool injected = trap.finish();
