@@ -31,6 +31,7 @@ constexpr Nanos kLook = 500ms;    // while there is something to do
 constexpr Nanos kIdleLook = 60s;  // else whoever raises an epoch wakes us
 constexpr Nanos kArenasDeadline = 20s;
 constexpr Nanos kAgentPatience = 10s;  // of a writer that needs the arenas of the fenced node
+constexpr Nanos kRestart = 1s;  // in which a node that has fenced itself frees its earlier arenas
 constexpr Nanos kOthersFirst =
     2s;  // who has ended the writes frees the arenas, too; at most so much later we do
 }  // namespace
@@ -92,7 +93,7 @@ void FenceService::Impl::run() {
     if (over()) return;
     poked = false;
     const bool busy = look();
-    if (!busy && !poked) agent_awaited_until = {};
+    if (!busy && !poked) agent_awaited_until = std::min(agent_awaited_until, rt::now() + kRestart);
     next = rt::now() + (busy ? kLook : kIdleLook);
   }
 }

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <cstring>
 
+#include "block/space/patient_reservation.h"
 #include "volume/stored_manifest.h"
 
 namespace etcfs::fs {
@@ -11,14 +12,6 @@ namespace {
 constexpr std::size_t kManifestWriteBytes = kMiB;
 // Each range changes up to six keys of the free map, and a part is one step.
 constexpr std::size_t kRangesPerPart = 3;
-
-Result<void> reserve_patiently(block::Space& space, std::uint64_t blocks) {
-  for (;; rt::sleep_for(100ms)) {
-    const bool returning = space.arenas_returning();
-    Result<void> reserved = space.reserve(blocks);
-    if (reserved || reserved.error() != Reason::kNoSpace || !returning) return reserved;
-  }
-}
 
 }  // namespace
 
@@ -40,7 +33,7 @@ Result<void> ManifestAppender::write(std::size_t bytes) {
   pending_.erase(0, bytes);
   const std::uint64_t blocks = bytes >> kBlockShift;
   const std::uint64_t headroom = options_.use_reserve ? 0 : s_.space.overwrite_reserve();
-  ETCFS_CHECK(reserve_patiently(s_.space, blocks + headroom));
+  ETCFS_CHECK(block::reserve_patiently(s_.space, blocks + headroom));
   s_.space.unreserve(headroom);
   const std::vector<meta::DeviceRange> ranges = s_.space.allocate(blocks, next_block_);
   next_block_ = ranges.back().end();

@@ -4,6 +4,7 @@
 
 #include "base/log.h"
 #include "base/text.h"
+#include "block/space/patient_reservation.h"
 #include "fs/file/buffer/buffered_data.h"
 #include "fs/lifecycle/fanout.h"
 #include "fs/volumes/origins/borrowed_scan.h"
@@ -60,7 +61,7 @@ Result<void> VolumeFlattener::check_room(std::uint64_t blocks) const {
 // A relocation takes only the blocks that this node has at hand.
 Result<void> VolumeFlattener::gather_space(std::uint64_t blocks) const {
   blocks = std::min<std::uint64_t>(blocks, kSegmentBlocks) + d_.space.spare_headroom();
-  const Result<void> reserved = d_.space.reserve(blocks);
+  const Result<void> reserved = block::reserve_patiently(d_.space, blocks);
   if (!reserved && reserved.error() == Reason::kNoSpace)
     return Err(Reason::kNoSpace,
                "the shared device has filled up; free some space, and run the command again");
@@ -126,7 +127,8 @@ Result<void> VolumeFlattener::copy_all(VolumeId id, Task& task) const {
                  fmt::format("inode {} still borrows blocks; run the command again, and if that "
                              "fails, etcfsctl check",
                              borrowed->files.front().ino.v));
-    ETCFS_CHECK(check_room(borrowed->total));
+    ETCFS_CHECK(
+        block::with_returning_arenas(d_.space, [&] { return check_room(borrowed->total); }));
     ETCFS_CHECK(
         try_fan_out(d_.lifecycle.fibers(), borrowed->files.size(), kFlattenedAtOnce,
                     [&](std::size_t i) { return copy_file(*borrowed, borrowed->files[i], task); }));
