@@ -10,6 +10,7 @@ namespace etcfs::fs {
 namespace {
 
 constexpr Nanos kOrphanReadTimeout = 30s;
+constexpr Nanos kLongLockWait = 3s, kLockWaitCheck = 500ms;
 
 }  // namespace
 
@@ -53,7 +54,7 @@ void OrphanReaper::check_after_close(Ino ino, StepNo dropped) {
 }
 
 void OrphanReaper::enqueue(Ino ino) {
-  if (queue_.empty()) queued_free_.emplace(d_.space);
+  if (!pending_free_) pending_free_.emplace(d_.space);
   queue_.push_back(ino);
   d_.lifecycle.wake_workers();
 }
@@ -75,20 +76,38 @@ void OrphanReaper::run() {
   for (;;) {
     d_.lifecycle.wait_for_work([&] { return !queue_.empty(); });
     if (queue_.empty()) return;
-    const block::Space::PendingFree pending(d_.space);
     std::vector<Ino> batch;
     batch.swap(queue_);
-    queued_free_.reset();
     for (Ino ino : batch) {
-      if (d_.lifecycle.stopping()) return;  // other nodes scan the orphans after this one has left
+      // Other nodes scan the orphans after this one has left.
+      if (d_.lifecycle.stopping()) return pending_free_.reset();
       auto r = reap(ino);
+      end_lock_wait();
       if (!r && r.error() == Reason::kWouldBlock)
         enqueue(ino);
       else if (!r && r.error() != Reason::kFenced && r.error() != Reason::kShutdown)
         ETCFS_LOG_WARN("cannot delete an inode without links; its space stays in use",
                        log::field("ino", ino.v), log::field("reason", reason_name(r.error())));
     }
+    if (queue_.empty()) pending_free_.reset();
   }
+}
+
+// The lock's holder may have a writer that waits for space. Each of its attempts would in turn wait
+// for this deletion.
+void OrphanReaper::begin_lock_wait() {
+  if (!lock_wait_began_) lock_wait_began_ = rt::now();
+  if (std::exchange(watching_lock_wait_, true)) return;
+  d_.lifecycle.spawn([this] {
+    while (d_.lifecycle.sleep_for(kLockWaitCheck) && lock_wait_began_)
+      if (rt::now() >= *lock_wait_began_ + kLongLockWait) pending_free_.reset();
+    watching_lock_wait_ = false;
+  });
+}
+
+void OrphanReaper::end_lock_wait() {
+  lock_wait_began_.reset();
+  if (!pending_free_) pending_free_.emplace(d_.space);
 }
 
 Result<void> OrphanReaper::reap(Ino ino) {
@@ -101,9 +120,11 @@ Result<void> OrphanReaper::reap(Ino ino) {
     a.see_uncommitted();
     auto inode = a.owned_inode(ino);
     if (!inode && inode.error() == Reason::kRetry) {
+      begin_lock_wait();
       ETCFS_CHECK(a.satisfy());
       continue;
     }
+    end_lock_wait();
     if (!inode && inode.error() == Reason::kCorrupt) return Reason::kCorrupt;
     if (!inode) {  // another node has deleted it
       Transaction txn(d_.store);

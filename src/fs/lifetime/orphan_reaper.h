@@ -70,11 +70,16 @@ class OrphanReaper {
  private:
   // Deletes an orphan under its exclusive lock, unless some node has it open.
   Result<void> reap(Ino ino);
+  void begin_lock_wait();
+  void end_lock_wait();
 
   const Deps d_;
   std::vector<Ino> queue_;
   std::set<Ino> unused_by_senders_;
-  std::optional<block::Space::PendingFree> queued_free_;  // while the queue is not empty
+  // While there is work, unless it has long waited for a lock.
+  std::optional<block::Space::PendingFree> pending_free_;
+  std::optional<Time> lock_wait_began_;
+  bool watching_lock_wait_ = false;
 };
 
 }  // namespace etcfs::fs

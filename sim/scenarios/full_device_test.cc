@@ -1,3 +1,4 @@
+#include "meta/schema/keys.h"
 #include "sim/fakes/sim_kv.h"
 #include "sim/host/sim_host.h"
 #include "sim/scenarios/fixture.h"
@@ -14,6 +15,40 @@ std::uint64_t fill_device(Mount& mount, const std::string& path) {
   EXPECT_EQ(error, ENOSPC);
   mount.close(file);
   return count;
+}
+
+TEST(FullDevice, WritersStopWaitingForADeletionThatCannotGetItsLock) {
+  scenario({.device_bytes = 32 * kMiB}, [](Cluster& c) {
+    Mount &a = c.mount("a"), &b = c.mount("b");
+    a.put("orphan", "data");
+    const File orphan = b.open("orphan", O_RDONLY);
+    EXPECT_EQ(a.unlink("orphan"), 0);
+    fill_device(a, "filler");
+    const File file = a.open("more", O_RDWR | O_CREAT);
+    EXPECT_EQ(a.syncfs(), 0);
+    rt::sleep_for(1s);
+
+    bool stalls = true, stalled = false;
+    b.host().before_write = [&](const meta::Txn& txn) {
+      const auto locks = [&](const meta::KvOp& op) {
+        const auto* put = std::get_if<meta::PutOp>(&op);
+        return put && (put->key.starts_with(c.keys().all("want")) ||
+                       put->key.starts_with(c.keys().all("lock")));
+      };
+      for (; stalls && std::ranges::any_of(txn.success, locks); rt::sleep_for(100ms))
+        stalled = true;
+    };
+    b.close(orphan);
+    rt::sleep_for(5s);
+    EXPECT_TRUE(stalled);
+    const Time begin = rt::now();
+    EXPECT_EQ(a.fallocate(file, 0, 0, 2 * kMiB), ENOSPC);
+    EXPECT_LT(rt::now() - begin, 1s);
+    stalls = false;
+    rt::sleep_for(1s);
+    b.host().before_write = {};
+    a.close(file);
+  });
 }
 
 TEST(Rejoin, ARejoiningNodeKeepsOnlyTheSpaceThatItsChangesNeed) {
