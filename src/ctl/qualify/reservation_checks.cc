@@ -89,10 +89,11 @@ class ReservationTrial {
   Result<void> register_host(int seat) {
     bool first = true;
     for (const std::string& path : device_.paths())
-      ETCFS_CHECK(accepted("REGISTER with 'persist through power loss'",
-                           std::exchange(first, false)
-                               ? device_.send(path, {Action::kRegister, key(seat)})
-                               : block::register_path(device_, path, key(seat))));
+      ETCFS_CHECK(std::exchange(first, false)
+                      ? accepted("REGISTER with 'persist through power loss'",
+                                 device_.send(path, {Action::kRegister, key(seat)}))
+                      : accepted("REGISTER on a further path, also with 'ignore existing key'",
+                                 block::register_path(device_, path, key(seat))));
     return {};
   }
 

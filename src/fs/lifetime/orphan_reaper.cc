@@ -54,7 +54,7 @@ void OrphanReaper::check_after_close(Ino ino, StepNo dropped) {
 }
 
 void OrphanReaper::enqueue(Ino ino) {
-  if (!pending_free_) pending_free_.emplace(d_.space);
+  if (!pending_free_ && !lock_wait_began_) pending_free_.emplace(d_.space);
   queue_.push_back(ino);
   d_.lifecycle.wake_workers();
 }
@@ -99,8 +99,15 @@ void OrphanReaper::begin_lock_wait() {
   if (!lock_wait_began_) lock_wait_began_ = rt::now();
   if (std::exchange(watching_lock_wait_, true)) return;
   d_.lifecycle.spawn([this] {
-    while (d_.lifecycle.sleep_for(kLockWaitCheck) && lock_wait_began_)
+    while (d_.lifecycle.sleep_for(kLockWaitCheck) && lock_wait_began_) {
+      if (!pending_free_) continue;
+      // A wait for etcd does not count, or an outage would end in ENOSPC.
+      const auto probe = d_.kv.range({.key = d_.keys.super(), .keys_only = true}, Revision{},
+                                     rt::now() + kLockWaitCheck);
+      if (!lock_wait_began_) break;
+      if (!probe) lock_wait_began_ = rt::now();
       if (rt::now() >= *lock_wait_began_ + kLongLockWait) pending_free_.reset();
+    }
     watching_lock_wait_ = false;
   });
 }

@@ -3,7 +3,7 @@
 #include <algorithm>
 #include <cstring>
 
-#include "block/space/patient_reservation.h"
+#include "block/space/returning_arenas.h"
 #include "volume/stored_manifest.h"
 
 namespace etcfs::fs {
@@ -33,7 +33,8 @@ Result<void> ManifestAppender::write(std::size_t bytes) {
   pending_.erase(0, bytes);
   const std::uint64_t blocks = bytes >> kBlockShift;
   const std::uint64_t headroom = options_.use_reserve ? 0 : s_.space.overwrite_reserve();
-  ETCFS_CHECK(block::reserve_patiently(s_.space, blocks + headroom));
+  ETCFS_CHECK(
+      block::with_returning_arenas(s_.space, [&] { return s_.space.reserve(blocks + headroom); }));
   s_.space.unreserve(headroom);
   const std::vector<meta::DeviceRange> ranges = s_.space.allocate(blocks, next_block_);
   next_block_ = ranges.back().end();

@@ -4,7 +4,7 @@
 
 #include "base/log.h"
 #include "base/text.h"
-#include "block/space/patient_reservation.h"
+#include "block/space/returning_arenas.h"
 #include "fs/file/buffer/buffered_data.h"
 #include "fs/lifecycle/fanout.h"
 #include "fs/volumes/origins/borrowed_scan.h"
@@ -52,6 +52,9 @@ Result<void> VolumeFlattener::check_room(std::uint64_t blocks) const {
   ETCFS_TRY(const block::SpaceTotals totals, d_.space.totals());
   const std::uint64_t needed = blocks + d_.space.spare_headroom();
   if (needed <= totals.available_blocks) return {};
+  // The totals may be a second old.
+  ETCFS_TRY(const bool enough, d_.space.cluster_has_free(needed + d_.space.overwrite_reserve()));
+  if (enough) return {};
   return Err(Reason::kNoSpace,
              fmt::format("flattening needs {} MiB of free space, and the shared device has {} MiB",
                          ((needed << kBlockShift) + kMiB - 1) / kMiB,
@@ -61,7 +64,7 @@ Result<void> VolumeFlattener::check_room(std::uint64_t blocks) const {
 // A relocation takes only the blocks that this node has at hand.
 Result<void> VolumeFlattener::gather_space(std::uint64_t blocks) const {
   blocks = std::min<std::uint64_t>(blocks, kSegmentBlocks) + d_.space.spare_headroom();
-  const Result<void> reserved = block::reserve_patiently(d_.space, blocks);
+  const Result<void> reserved = d_.space.reserve(blocks);
   if (!reserved && reserved.error() == Reason::kNoSpace)
     return Err(Reason::kNoSpace,
                "the shared device has filled up; free some space, and run the command again");
@@ -102,7 +105,10 @@ Result<void> VolumeFlattener::copy_file(Borrowed& borrowed, Borrowed::File rest,
     if (copied) continue;
     if (copied.error() == Reason::kStale) return await_deletion(d_.catalog, rest.ino, report);
     if (copied.error() == Reason::kNoSpace) {
-      ETCFS_CHECK(gather_space(std::min(rest.end - rest.first, borrowed.total)));
+      ETCFS_CHECK(block::with_returning_arenas(d_.space, [&]() -> Result<void> {
+        ETCFS_CHECK(report());
+        return gather_space(std::min(rest.end - rest.first, borrowed.total));
+      }));
     } else if (copied.error() == Reason::kWouldBlock) {  // others write much, or take a snapshot
       rt::sleep_for(kFlattenPause);
     } else if (copied.error() == Reason::kChecksum) {
@@ -127,8 +133,10 @@ Result<void> VolumeFlattener::copy_all(VolumeId id, Task& task) const {
                  fmt::format("inode {} still borrows blocks; run the command again, and if that "
                              "fails, etcfsctl check",
                              borrowed->files.front().ino.v));
-    ETCFS_CHECK(
-        block::with_returning_arenas(d_.space, [&] { return check_room(borrowed->total); }));
+    ETCFS_CHECK(block::with_returning_arenas(d_.space, [&]() -> Result<void> {
+      ETCFS_CHECK(task.report("copying blocks", 0, borrowed->total));
+      return check_room(borrowed->total);
+    }));
     ETCFS_CHECK(
         try_fan_out(d_.lifecycle.fibers(), borrowed->files.size(), kFlattenedAtOnce,
                     [&](std::size_t i) { return copy_file(*borrowed, borrowed->files[i], task); }));

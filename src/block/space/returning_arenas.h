@@ -18,8 +18,4 @@ Result<void> with_returning_arenas(const Space& space, const Attempt& attempt) {
   }
 }
 
-inline Result<void> reserve_patiently(Space& space, std::uint64_t blocks) {
-  return with_returning_arenas(space, [&] { return space.reserve(blocks); });
-}
-
 }  // namespace etcfs::block
