@@ -346,6 +346,32 @@ TEST(Forwarding, ASendersEarlierChangesCommitFirst) {
   });
 }
 
+// Each overwrite frees a block in the sender's arena, which the sender merges.
+TEST(Forwarding, OverwritesDoNotWaitForTheSendersMerges) {
+  with_service([](Served& s) {
+    constexpr std::uint64_t kWrites = 40;
+    s.sender->put("big", std::string(kWrites * kBlockBytes, 'x'));
+    ASSERT_EQ(s.sender->syncfs(), 0);
+    rt::sleep_for(100ms);
+    const File big = s.sender->open("big", O_WRONLY);
+    const std::string block(kBlockBytes, 'y');
+    const meta::CommitStream::Counters& own = s.sender->node().stream().counters();
+    const std::uint64_t before = forwarded(), steps = own.steps, commits = own.transactions;
+    for (std::uint64_t i = 0; i < kWrites; ++i) {
+      const auto write_and_sync = [&](const fs::Caller& caller) -> Result<void> {
+        ETCFS_CHECK(s.sender->fs().write(caller, big.ino, big.handle, i * kBlockBytes,
+                                         std::as_bytes(std::span(block)), {}));
+        rt::sleep_for(2ms);
+        return i % 2 == 0 ? Result<void>() : s.sender->fs().fsync(big.ino, big.handle, true);
+      };
+      ASSERT_EQ(request(*s.sender, "write", write_and_sync), 0);
+    }
+    EXPECT_EQ(forwarded(), before + kWrites);
+    EXPECT_GT(own.steps, steps);
+    EXPECT_LT(own.transactions - commits, kWrites / 4);
+  });
+}
+
 TEST(Forwarding, NeitherKernelCachesWhatTheOtherChanges) {
   with_service([](Served& s) {
     for (Mount* mount : {s.server, s.sender})

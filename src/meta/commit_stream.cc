@@ -91,6 +91,7 @@ struct CommitStream::Impl {
   std::deque<Queued> queue;  // steps committed + 1 … appended
   std::size_t queued_bytes = 0;
   StepNo committed, appended, sent;  // sent: the highest number that was ever in a transaction
+  StepNo of_operations;
   Revision known_revision;
   CommitSpeed speed;
   CommitBatch::Room room;  // shrinks when the server refuses
@@ -396,6 +397,7 @@ Result<void> CommitStream::wait_room(Work work) {
 StepNo CommitStream::append(Step step) {
   Impl& s = *impl_;
   ++s.appended.v;
+  if (!step.housekeeping) s.of_operations = s.appended;
   if (s.is_fenced) {
     s.lose(step);
     step.on_commit = nullptr;
@@ -443,6 +445,7 @@ Time CommitStream::postpone_commits(Time wanted) {
 Nanos CommitStream::latency() const { return impl_->speed.latency(); }
 
 StepNo CommitStream::last_appended() const { return impl_->appended; }
+StepNo CommitStream::last_of_operations() const { return impl_->of_operations; }
 StepNo CommitStream::last_committed() const { return impl_->committed; }
 const std::vector<std::string>& CommitStream::lost_keys() const { return impl_->lost_keys; }
 std::vector<KeptStep> CommitStream::take_lost_steps() {

@@ -36,6 +36,7 @@ struct Step {
   // Applied in the same commit where their own compares hold; they touch no key of the mutations.
   std::vector<std::shared_ptr<const Txn>> conditional;
   std::function<void()> on_commit;
+  bool housekeeping = false;  // part of no operation, and no operation depends on it
   void put(std::string key, std::string value) {
     mutations.push_back({std::move(key), std::move(value)});
   }
@@ -96,6 +97,7 @@ class CommitStream {
   Nanos latency() const;  // of a commit, on average; 0 before the first
 
   StepNo last_appended() const;
+  StepNo last_of_operations() const;  // the last appended one that is not housekeeping
   StepNo last_committed() const;
   Revision known_revision() const;  // of the last commit whose reply arrived; 0 before the first
   bool fenced() const;

@@ -90,7 +90,7 @@ void FreedInbox::merge_all() {
 
 // Merges as many keys as fit into a step. Returns the number of ranges, or nothing without a key.
 std::optional<std::size_t> FreedInbox::merge_one_step(const OwnedArena& arena, Box& box) {
-  Merge merge;
+  Merge merge{.step = {.housekeeping = true}};
   merge.max_mutations = std::min(kMaxMergeMutations, session_.stream().limits().txn_ops - 8);
   for (auto it = box.keys.begin(); it != box.keys.end() && merge.has_room(kMutationsPerChunk + 1) &&
                                    merge.unpublished.size() < kMaxMergeRanges;) {

@@ -23,7 +23,7 @@ Result<void> Syncer::fsync(Ino ino, Handle handle, bool data_only) {
       return r;
     }
   }
-  ETCFS_CHECK(d_.stream.sync());
+  ETCFS_CHECK(d_.stream.wait_committed(d_.stream.last_of_operations()));
   // If there was nothing to commit, etcd has not confirmed this node's epoch.
   ETCFS_CHECK(d_.lease.wait());
   return d_.opens.take_write_error(handle);  // a lock release may have lost data

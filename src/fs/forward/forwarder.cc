@@ -67,7 +67,7 @@ Forwarder::Outcome Forwarder::ask(Route& route, Request request) {
 
 // etcd must not get the change before this node's earlier ones (I1).
 bool Forwarder::commit_own_steps() {
-  const StepNo last = d_.stream.last_appended();
+  const StepNo last = d_.stream.last_of_operations();
   if (d_.stream.last_committed() >= last) return true;
   const rt::WaitScope wait_scope(rt::WaitCause::kCommit);
   TaskSet commit(d_.lifecycle);
