@@ -928,6 +928,8 @@ FORWARD_MUTATIONS = [
      "d_.stream.last_of_operations();", "d_.stream.last_appended();", "OverwritesDoNotWait"),
     ("forwarding: an fsync waits for the sender's merges", "src/fs/data/syncer.cc",
      "d_.stream.last_of_operations()", "d_.stream.last_appended()", "OverwritesDoNotWait"),
+    ("forwarding: a synced write takes turns with forwarded ones", "src/fs/data/write_op.cc",
+     "d_.syncer.join_forwarded_commit(ino);", "{}", "SyncedWritersOnBoth"),
     ("forwarding: the server's kernel caches names", "src/fs/cache/metadata_cache.cc",
      "forwarding_.is_served(f) || ", "", "NeitherKernel"),
     ("forwarding: a write of unknown outcome leaves no mark", "src/fs/rejoin/rejoin.cc",

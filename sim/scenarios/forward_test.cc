@@ -372,6 +372,31 @@ TEST(Forwarding, OverwritesDoNotWaitForTheSendersMerges) {
   });
 }
 
+// The server's write arrives while a forwarded one commits, and the next forwarded one soon after.
+TEST(Forwarding, SyncedWritersOnBothNodesShareCommits) {
+  with_service([](Served& s) {
+    const File own = s.server->open("log", O_WRONLY | O_APPEND);
+    const auto write_and_sync = [&](const fs::Caller& caller) -> Result<void> {
+      ETCFS_CHECK(s.server->fs().write(caller, own.ino, own.handle, 0,
+                                       std::as_bytes(std::span("own\n", 4)),
+                                       {.append = true, .dsync = true}));
+      return s.server->fs().fsync(own.ino, own.handle, true);
+    };
+    s.server->kv().set_options({.latency_min = 4ms, .latency_max = 4ms});
+    ASSERT_EQ(s.append("first\n"), 0);
+    const meta::CommitStream::Counters& stream = s.server->node().stream().counters();
+    const std::uint64_t before = stream.transactions;
+    rt::Group sender(rt::Runtime::current(), "sender");
+    sender.spawn([&] {
+      for (int i = 0; i < 2; ++i) EXPECT_EQ(s.append("line\n"), 0);
+    });
+    rt::sleep_for(3ms);
+    EXPECT_EQ(request(*s.server, "write", write_and_sync), 0);
+    sender.wait();
+    EXPECT_EQ(stream.transactions - before, 2u);
+  });
+}
+
 TEST(Forwarding, NeitherKernelCachesWhatTheOtherChanges) {
   with_service([](Served& s) {
     for (Mount* mount : {s.server, s.sender})

@@ -245,7 +245,7 @@ struct Components : private FileHost {
   Syncer syncer{
       {coherence, d.stream, d.losses, io, writeback, lifecycle, lease, cache, opens, advisory}};
   ReadOp read_op{{coherence, data_body, runner, router}};
-  WriteOp write_op{{coherence, data_body, lease, reply_cache, runner, router}};
+  WriteOp write_op{{coherence, data_body, lease, reply_cache, runner, router, syncer}};
   SharedMemory shared_memory{{coherence, opens, advisory, syncer}};
   HandleOps handle_ops{{coherence, data_body, lifecycle, lease, opens, reply_cache, runner,
                         advisory, opener, router, shared_memory, options.processes}};

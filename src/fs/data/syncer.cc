@@ -29,6 +29,12 @@ Result<void> Syncer::fsync(Ino ino, Handle handle, bool data_only) {
   return d_.opens.take_write_error(handle);  // a lock release may have lost data
 }
 
+// The write would wait for that commit anyway. The commit stream must count it as a waiter, or the
+// two writers take turns instead of sharing each transaction.
+void Syncer::join_forwarded_commit(Ino file) {
+  if (d_.cache.uncommitted().affect(file, /*truncates=*/false)) (void)d_.stream.sync();
+}
+
 // Changes that were lost with an epoch are not repeated, so the handle reports them.
 Result<void> Syncer::fsyncdir(Handle handle) {
   ETCFS_CHECK(d_.opens.take_write_error(handle));

@@ -32,6 +32,7 @@ class Syncer {
 
   Result<void> fsync(Ino ino, Handle handle, bool data_only);
   Result<void> fsyncdir(Handle handle);
+  void join_forwarded_commit(Ino file);  // precedes a direct synchronous write
   // Unlike fsync(), it leaves errors for the files' descriptors to report as well.
   Result<void> sync_files(const std::vector<Ino>& files);
   Result<void> sync();

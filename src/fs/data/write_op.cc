@@ -12,6 +12,7 @@ Result<std::size_t> WriteOp::write(const Caller& caller, Ino ino, Handle handle,
                  flags.kill_suidgid};
   KernelCoherence::Write request(d_.kernel, ino, handle, w);
   w.sync_follows = (flags.sync || flags.dsync) && !request.direct();
+  if ((flags.sync || flags.dsync) && request.direct()) d_.syncer.join_forwarded_commit(ino);
   ETCFS_CHECK(request.begin());
   return d_.router.run(
       Router::of_write(ino, w, request.direct()),

@@ -5,6 +5,7 @@
 #include <span>
 
 #include "fs/bodies/data_body.h"
+#include "fs/data/syncer.h"
 #include "fs/kernel/coherence.h"
 #include "fs/request/operation_runner.h"
 #include "fs/request/reply_cache.h"
@@ -21,6 +22,7 @@ class WriteOp {
     ReplyCache& reply_cache;
     OperationRunner& runner;
     Router& router;
+    Syncer& syncer;
   };
   explicit WriteOp(const Deps& deps) : d_(deps) {}
 
