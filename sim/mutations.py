@@ -930,6 +930,8 @@ FORWARD_MUTATIONS = [
      "d_.stream.last_of_operations()", "d_.stream.last_appended()", "OverwritesDoNotWait"),
     ("forwarding: a synced write takes turns with forwarded ones", "src/fs/data/write_op.cc",
      "d_.syncer.join_forwarded_commit(ino);", "{}", "SyncedWritersOnBoth"),
+    ("forwarding: a synced write waits for etcd without a limit", "src/fs/data/syncer.cc",
+     "commit.wait_for(50ms);", "commit.wait_for(1h);", "ASyncedWriteBehind"),
     ("forwarding: the server's kernel caches names", "src/fs/cache/metadata_cache.cc",
      "forwarding_.is_served(f) || ", "", "NeitherKernel"),
     ("forwarding: a write of unknown outcome leaves no mark", "src/fs/rejoin/rejoin.cc",

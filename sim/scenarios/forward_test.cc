@@ -397,6 +397,31 @@ TEST(Forwarding, SyncedWritersOnBothNodesShareCommits) {
   });
 }
 
+TEST(Forwarding, ASyncedWriteBehindAForwardedOneCanBeInterrupted) {
+  with_service([](Served& s) {
+    const File own = s.server->open("log", O_WRONLY | O_APPEND);
+    s.server->kv().set_options({.latency_min = 20ms, .latency_max = 20ms});
+    rt::Group sender(rt::Runtime::current(), "sender");
+    sender.spawn([&] { EXPECT_EQ(s.append("line\n"), 0); });
+    rt::sleep_for(5ms);
+    s.server->host().set_partition(Partition::kBoth);
+    std::optional<rt::CancelScope> writing;
+    s.server->spawn([&] {
+      writing.emplace();
+      EXPECT_FALSE(s.server->fs().write({}, own.ino, own.handle, 0,
+                                        std::as_bytes(std::span("own\n", 4)),
+                                        {.append = true, .dsync = true}));
+      writing.reset();
+    });
+    rt::sleep_for(100ms);
+    writing->cancel();
+    rt::sleep_for(10s);
+    EXPECT_FALSE(writing);
+    s.server->host().set_partition(Partition::kNone);
+    sender.wait();
+  });
+}
+
 TEST(Forwarding, NeitherKernelCachesWhatTheOtherChanges) {
   with_service([](Served& s) {
     for (Mount* mount : {s.server, s.sender})

@@ -1,5 +1,6 @@
 #include "fs/data/syncer.h"
 
+#include "fs/lifecycle/task_set.h"
 #include "rt/cancel.h"
 
 namespace etcfs::fs {
@@ -30,9 +31,13 @@ Result<void> Syncer::fsync(Ino ino, Handle handle, bool data_only) {
 }
 
 // The write would wait for that commit anyway. The commit stream must count it as a waiter, or the
-// two writers take turns instead of sharing each transaction.
+// two writers take turns instead of sharing each transaction. A longer wait is left to the write,
+// which an interrupt or a soft mount can end.
 void Syncer::join_forwarded_commit(Ino file) {
-  if (d_.cache.uncommitted().affect(file, /*truncates=*/false)) (void)d_.stream.sync();
+  if (!d_.lease.valid() || !d_.cache.uncommitted().affect(file, /*truncates=*/false)) return;
+  TaskSet commit(d_.lifecycle);
+  commit.start([this] { (void)d_.stream.sync(); });
+  commit.wait_for(50ms);
 }
 
 // Changes that were lost with an epoch are not repeated, so the handle reports them.
