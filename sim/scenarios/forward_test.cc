@@ -66,6 +66,25 @@ TEST(Forwarding, AChangeTakesEffectOnceIfTheConnectionEnds) {
   });
 }
 
+TEST(Forwarding, ALinkSucceedsIfItsReplyIsLostAndTheFileIsRemoved) {
+  with_service([](Served& s) {
+    const Ino old = s.sender->stat("old").ino;
+    rt::Group others(rt::Runtime::current(), "others");
+    others.spawn([&] {
+      while (s.cluster.etcd().range({s.cluster.keys().dirent(s.directory, "new")}, {})->kvs.empty())
+        rt::sleep_for(10us);
+      s.cluster.network().reset("a", "b");
+      s.sender->freeze(500ms);
+      for (const char* name : {"old", "new"}) EXPECT_EQ(s.server->unlink(name), 0);
+    });
+    const auto link = [&](const fs::Caller& caller) {
+      return outcome_of(s.sender->fs().link(caller, old, s.directory, "new"));
+    };
+    EXPECT_EQ(request(*s.sender, "link", link), 0);
+    others.wait();
+  });
+}
+
 TEST(Forwarding, AChangeTakesEffectOnceIfEitherProcessRestarts) {
   for (const bool server : {true, false})
     sweep_changes([server](Served& s, ForwardKind kind, Nanos delay) {

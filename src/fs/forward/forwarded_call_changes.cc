@@ -175,10 +175,12 @@ Forwarded<Entry> ForwardedCall::add_name(const Caller& caller, const NameChange&
   ETCFS_CHECK(finish(caller, ino));
   if (made.mode == 0 || (change.what == What::kLink && d_.leased.grants() != grants)) {
     const Result<Attr> current = current_attributes(ino);
-    // Another node may have removed a new inode already.
-    if (!current && (change.what == What::kLink || current.error() != Reason::kIo))
+    // Another node may have removed the inode already, unless it is open here. The change has taken
+    // effect even so. The kernel replaces its inode if the type is another one.
+    if (!current && (current.error() != Reason::kIo || d_.opens.is_open(ino)))
       return current.error();
-    made = current.value_or(Attr{.ino = ino, .mode = change.inode.mode, .nlink = 1});
+    const std::uint32_t mode = change.what == What::kLink ? S_IFREG : change.inode.mode;
+    made = current.value_or(made.mode != 0 ? made : Attr{.ino = ino, .mode = mode, .nlink = 1});
   }
   d_.kernel.note_forwarded_size(made);
   if (ino.is_directory() && !d_.cache.find_locked(ino)) {
