@@ -490,7 +490,15 @@ void World::cut_off(Slot& slot) {
   rt::sleep_for(lasts);
   slot.set_partition(Partition::kNone);
   // Until it has been heard again it may yet be fenced.
+  const Revision healed = etcd_.revision();
   if (!slot.over) rt::sleep_for(1s + Nanos(below(3'000'000'000)));
+  // After a TTL without replies, its heartbeats wait for a probe, which may be lost.
+  const auto is_heard = [&] {
+    const auto beats = etcd_.range({keys_.beat(slot.name())}, {});
+    return !beats || beats->kvs.empty() || beats->kvs[0].mod_revision > healed;
+  };
+  for (const Time end = rt::now() + slot.ttl; !slot.over && !is_heard() && rt::now() < end;)
+    rt::sleep_for(100ms);
   most_under_way_ -= 3;
   if (!slot.over) {
     cut_ = nullptr;
