@@ -48,6 +48,11 @@ groups:
         for: 5m
         annotations:
           summary: "etcd's database is nearly full: from 80 % on nothing new can be created on {{ $labels.fs }}"
+      - alert: EtcfsCertificateExpires
+        expr: etcfs_certificate_expiry_timestamp_seconds - time() < 31 * 86400
+        for: 15m
+        annotations:
+          summary: "A certificate between {{ $labels.node }} and the etcd of {{ $labels.fs }} expires within a month"
       - alert: EtcfsCostlyFile
         expr: >
           max by (fs, inode, path) (etcfs_file_metadata_bytes) > on (fs) group_left max by (fs) (etcfs_etcd_quota_bytes) / 1000

@@ -11,6 +11,7 @@
 #include "input/advice.h"
 #include "input/config_file.h"
 #include "input/endpoint.h"
+#include "input/members_file.h"
 #include "input/mounts.h"
 #include "input/values.h"
 
@@ -95,6 +96,9 @@ Result<Target> find_target(const Common& given, const std::string& path,
   }
   for (const auto& [name, setting] : settings)
     ETCFS_CHECK(fill(target, name, input::join_list(setting.values)).context(setting.origin));
+  if (given.endpoints.empty())
+    target.common.endpoints =
+        input::with_known_members(target.common.endpoints, target.common.setting("members-file"));
   const char* const environment = std::getenv("ETCFS_ETCD");
   if (target.common.endpoints.empty() && environment != nullptr)
     target.common.endpoints = input::split_list(environment);

@@ -196,8 +196,8 @@ void Config::make_paths_absolute() {
   if (const std::string command = fence_command(); !command.empty())
     if (const auto absolute = std::filesystem::absolute(command, none); !none)
       fence_agent = "command:" + absolute.string();
-  for (std::string* path :
-       {&ca_file, &cert_file, &key_file, &password_file, &device, &log_file, &handover_dir}) {
+  for (std::string* path : {&ca_file, &cert_file, &key_file, &password_file, &members_file, &device,
+                            &log_file, &handover_dir}) {
     std::error_code ignored;
     if (path->empty()) continue;
     const auto absolute = std::filesystem::absolute(*path, ignored);

@@ -41,7 +41,7 @@ struct MountOptions {
 
 struct Config {
   std::vector<std::string> endpoints;
-  std::string ca_file, cert_file, key_file, user, password_file;
+  std::string ca_file, cert_file, key_file, user, password_file, members_file;
   std::string fs_name, device, mountpoint;
   std::string config_file;  // which a reload reads again
   std::string source;  // as mount and df show it

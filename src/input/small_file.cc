@@ -1,11 +1,16 @@
 #include "input/small_file.h"
 
+#include <fcntl.h>
+#include <sys/stat.h>
+
 #include <algorithm>
 #include <cstdio>
+#include <filesystem>
 #include <memory>
 #include <string_view>
 
 #include "base/text.h"
+#include "base/write_all.h"
 
 namespace etcfs::input {
 namespace {
@@ -32,6 +37,20 @@ std::string_view without_bom(std::string_view text) {
   return text.starts_with(kBom) ? text.substr(kBom.size()) : text;
 }
 
+bool sync_directory(const std::filesystem::path& path) {
+  const int fd = ::open(path.c_str(), O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+  const bool synced = fd >= 0 && (::fsync(fd) == 0 || errno == EINVAL);
+  if (fd >= 0) ::close(fd);
+  return synced;
+}
+
+bool make_directories(const std::filesystem::path& path) {
+  if (::access(path.c_str(), F_OK) == 0) return true;
+  if (errno != ENOENT || !make_directories(path.parent_path())) return false;
+  if (::mkdir(path.c_str(), 0755) != 0) return errno == EEXIST;
+  return ::chmod(path.c_str(), 0755) == 0 && sync_directory(path.parent_path());
+}
+
 }  // namespace
 
 Result<std::string> read_small_file(const std::string& path) {
@@ -49,6 +68,24 @@ Result<std::vector<std::string>> read_passwords(const std::string& path) {
     if (!form.empty() && std::find(passwords.begin(), passwords.end(), form) == passwords.end())
       passwords.emplace_back(form);
   return passwords;
+}
+
+Result<void> write_small_file(const std::string& path, std::string_view text, mode_t mode,
+                              std::optional<gid_t> group) {
+  std::error_code error;
+  const std::filesystem::path directory = std::filesystem::absolute(path, error).parent_path();
+  if (error) return invalid(path + ": " + error.message());
+  std::string temporary = directory / ".etcfs-XXXXXX";
+  const int fd = make_directories(directory) ? ::mkostemp(temporary.data(), O_CLOEXEC) : -1;
+  if (fd < 0) return system_failure(path);
+  const bool written = (!group || ::fchown(fd, ::geteuid(), *group) == 0) &&
+                       ::fchmod(fd, mode) == 0 && write_all(fd, text) && ::fsync(fd) == 0 &&
+                       ::rename(temporary.c_str(), path.c_str()) == 0;
+  const Result<void> result =
+      written && sync_directory(directory) ? Result<void>() : system_failure(path);
+  ::close(fd);
+  if (!written) ::unlink(temporary.c_str());
+  return result;
 }
 
 }  // namespace etcfs::input

@@ -128,6 +128,16 @@ tests:
             exp_annotations: {summary: "etcd's database is nearly full: from 80 % on nothing new can be created on f"}
   - interval: 1m
     input_series:
+      - {series: 'etcfs_certificate_expiry_timestamp_seconds{fs="f",node="a"}', values: 2678970x30}
+    alert_rule_test:
+      - {alertname: EtcfsCertificateExpires, eval_time: 24m, exp_alerts: []}
+      - alertname: EtcfsCertificateExpires
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {fs: f, node: a}
+            exp_annotations: {summary: "A certificate between a and the etcd of f expires within a month"}
+  - interval: 1m
+    input_series:
       - {series: 'etcfs_etcd_used_bytes{fs="f",node="a"}', values: 3900x9 4100x20}
       - {series: 'etcfs_etcd_quota_bytes{fs="f",node="a"}', values: 10000x30}
       - {series: 'etcfs_file_metadata_bytes{fs="f",node="a",inode="7",path="/vm"}', values: 11x30}

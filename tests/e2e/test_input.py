@@ -183,6 +183,16 @@ class SecureEtcd(InputCase):
         self.both_refuse(self.flags(self.TLS, self.etcd.replace("127.0.0.1", "localhost")), "hostname mismatch")
         self.both_refuse(self.flags(self.TLS, self.bed.endpoints), "the server does not use TLS")
 
+    def test_doctor_names_the_first_certificate_to_expire(self):
+        self.make_certificate("lasting", "ca", 400)
+        for name, result, text in (("lasting", "warning", f"the certificate of {self.etcd} expires"),
+                                   ("expired", "error", "expired.pem has expired")):
+            flags = self.flags(f"--ca ca.pem --cert {name}.pem --key {name}.key --user root:secret")
+            checks = json.loads(call("etcfsctl", "doctor", "--json", *flags, cwd=self.dir)[1])["checks"]
+            (found,) = (check for check in checks if check["name"] == "certificates")
+            self.assertEqual(found["result"], result)
+            self.assertIn(text, found["detail"])
+
     def test_slow_handshake_is_diagnosed(self):
         with socketserver.ThreadingTCPServer(("127.0.0.1", 0), SlowHandshake) as relay:
             relay.etcd = tuple(self.etcd.split(":"))

@@ -6,7 +6,9 @@
 #include "ctl/doctor/checks.h"
 #include "ctl/output.h"
 #include "ctl/pacing/tool_kv.h"
+#include "input/members_file.h"
 #include "input/values.h"
+#include "meta/etcd/etcd_kv.h"
 #include "volume/replicas.h"
 
 namespace etcfs::ctl::doctor {
@@ -169,6 +171,25 @@ void check_members(Common common, const std::vector<std::string>& endpoints, Che
   }
 }
 
+// The threshold is that of the alert EtcfsCertificateExpires.
+void check_certificates(const Common& common, Checks& checks) {
+  constexpr std::int64_t kMonthSeconds = 31L * 24 * 3600;
+  const auto first = meta::first_expiry({.endpoints = common.endpoints,
+                                         .ca_file = common.ca_file,
+                                         .cert_file = common.cert_file,
+                                         .key_file = common.key_file,
+                                         .members_file = common.setting("members-file")},
+                                        6s);
+  if (!first) return;
+  const std::int64_t left = first->time.sec - rt::Runtime().wall_now().sec;
+  checks.push_back(verdict(
+      "certificates", left > kMonthSeconds, left > 0 ? kWarning : kError,
+      fmt::format("{} {} on {}", first->certificate, left > 0 ? "expires" : "has expired",
+                  utc(first->time)),
+      "Nodes cannot connect to etcd after that. Run 'etcfsctl cluster renew', or replace the files "
+      "of an etcd that you run yourself."));
+}
+
 }  // namespace
 
 void check_etcd(const Common& common, Checks& checks,
@@ -177,7 +198,7 @@ void check_etcd(const Common& common, Checks& checks,
     return checks.push_back({"etcd", kSkipped, "give a mount point, --config or --etcd"});
   std::vector<std::string> endpoints;
   const Result<void> reached = with_etcd(common, [&](const Context& context) {
-    endpoints = context.common.endpoints;
+    endpoints = input::current_members(context.common.endpoints, common.setting("members-file"));
     checks.push_back({"etcd", kOk, input::join_list(endpoints)});
     checks.push_back(check_latency(context));
     check_status(context, checks);
@@ -195,6 +216,7 @@ void check_etcd(const Common& common, Checks& checks,
         {"etcd", kError, reached.message(),
          "This host cannot use the filesystem until this works. Compare with another host."});
   if (endpoints.size() > 1) check_members(common, endpoints, checks);
+  check_certificates(common, checks);
 }
 
 }  // namespace etcfs::ctl::doctor

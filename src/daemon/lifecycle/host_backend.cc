@@ -92,6 +92,7 @@ Result<void> HostBackend::connect() {
   options.key_file = config_.key_file;
   options.user = config_.user;
   options.password_file = config_.password_file;
+  options.members_file = config_.members_file;
   options.cluster_id = handover_.cluster_id();
   options.on_cluster_id = [this](std::uint64_t id) { handover_.note_cluster_id(id); };
   // A diagnosis blocks the thread, which must keep running once there is a mount.

@@ -67,7 +67,8 @@ Monitor::Monitor(rt::Runtime& runtime, const Config& config, const MountWatch& m
                if (path != "/status") return page(path);
                return may_see_status(socket) ? status_page() : MetricsEndpoint::Page{403};
              }),
-      stuck_check_(1s, [this] { tracker_.log_stuck_requests(); }) {}
+      stuck_check_(1s, [this] { tracker_.log_stuck_requests(); }),
+      certificates_(config) {}
 
 void Monitor::listen_locally(const std::string& device) {
   if (const auto listening = local_.listen_unix(input::monitor_socket_path(device)); !listening)

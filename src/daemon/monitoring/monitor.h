@@ -8,6 +8,7 @@
 #include "daemon/config.h"
 #include "daemon/environment/mount_watch.h"
 #include "daemon/metrics_endpoint.h"
+#include "daemon/monitoring/certificate_gauge.h"
 #include "fuse/tracking/request_tracker.h"
 #include "rt/periodic.h"
 
@@ -48,6 +49,7 @@ class Monitor {
   fuse::RequestTracker tracker_;
   MetricsEndpoint network_, local_;
   rt::Periodic stuck_check_;
+  CertificateGauge certificates_;
 };
 
 }  // namespace etcfs::daemon

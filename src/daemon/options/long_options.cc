@@ -154,6 +154,8 @@ std::vector<OptionSpec> membership_options() {
       {"key", text("PATH", &Config::key_file), "PEM file with this client's key"},
       {"user", text("NAME", &Config::user), "etcd user"},
       {"password-file", text("PATH", &Config::password_file), "File with the etcd user's password"},
+      {"members-file", text("PATH", &Config::members_file),
+       "Follow changes of etcd's members, and keep their addresses in this file"},
       {"ttl", duration(&Config::ttl, 500ms, 600s), "Time after which a silent node is fenced"},
       {"start-timeout", duration(&Config::start_timeout),
        "Time to wait for the device, and for etcd, at the start"},

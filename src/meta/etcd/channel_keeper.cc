@@ -50,6 +50,7 @@ bool ChannelKeeper::can_replace(const Endpoint& old, const Endpoint& other) cons
 bool ChannelKeeper::is_outdated(const Endpoint& endpoint) const {
   const auto address = addresses_.find(endpoint.address);
   return endpoint.tls_version != credentials_.tls_version() ||
+         retired_.contains(endpoint.address) ||
          (address != addresses_.end() &&
           endpoint.lookup_version != address->second.lookup.version());
 }
@@ -78,6 +79,15 @@ EndpointPtr ChannelKeeper::create(const Endpoint& old, Time now) {
   address.last_created = now;
   return used_.emplace_back(std::move(endpoint));
 }
+
+void ChannelKeeper::add(EndpointPtr endpoint) {
+  retired_.erase(endpoint->address);
+  if (const auto known = addresses_.find(endpoint->address); known != addresses_.end())
+    endpoint->lookup_version = known->second.lookup.version();
+  used_.push_back(std::move(endpoint));
+}
+
+void ChannelKeeper::retire(const std::string& address) { retired_.insert(address); }
 
 void ChannelKeeper::close_unused() {
   for (EndpointPtr& endpoint : used_)

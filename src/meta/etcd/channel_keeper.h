@@ -10,6 +10,7 @@
 
 #include <cstddef>
 #include <map>
+#include <set>
 #include <string>
 #include <utility>
 #include <vector>
@@ -35,6 +36,8 @@ class ChannelKeeper {
   // probes it. Returns null if it is too early, or if enough candidates are still connecting.
   EndpointPtr candidate_for(const Endpoint& old, Time now);
   void close_unused();
+  void add(EndpointPtr endpoint);           // of a new member
+  void retire(const std::string& address);  // all of its channels become outdated
 
  private:
   struct Address {
@@ -63,6 +66,7 @@ class ChannelKeeper {
   std::vector<EndpointPtr> used_;
   std::vector<EndpointPtr> spares_;  // unused; each keeps trying to connect
   std::map<std::string, Address> addresses_;
+  std::set<std::string> retired_;
 };
 
 }  // namespace etcfs::meta::etcd

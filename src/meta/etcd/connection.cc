@@ -68,9 +68,43 @@ void Connection::run() {
   while (queue_.Next(&tag, &ok)) static_cast<CompletionTag*>(tag)->complete(ok);
 }
 
+std::size_t Connection::endpoints_in_use() const {
+  return static_cast<std::size_t>(
+      std::ranges::count_if(endpoints_, [](const EndpointPtr& e) { return !e->retired; }));
+}
+
+// Calls in progress know their endpoint by its index, so no element moves.
+void Connection::use_members(const std::vector<input::Endpoint>& members) {
+  const auto has_address = [](const Endpoint& endpoint, const input::Endpoint& member) {
+    return !endpoint.retired && endpoint.server.authority() == member.authority();
+  };
+  for (std::size_t i = 0; i < endpoints_.size(); ++i) {
+    const EndpointPtr old = endpoints_[i];
+    if (i == current_ || old->retired ||
+        std::ranges::any_of(members, [&](const auto& member) { return has_address(*old, member); }))
+      continue;
+    ETCFS_LOG_INFO("an etcd member has left", log::field("endpoint", old->address));
+    cancel_calls(i);
+    channels_.retire(old->address);
+    endpoints_[i] = make_endpoint(old->address, old->server, credentials_);
+    endpoints_[i]->retired = true;
+  }
+  for (const input::Endpoint& member : members) {
+    if (std::ranges::any_of(endpoints_, [&](const auto& e) { return has_address(*e, member); }))
+      continue;
+    ETCFS_LOG_INFO("an etcd member has joined", log::field("endpoint", member.authority()));
+    auto place = std::ranges::find_if(endpoints_, [](const auto& e) { return e->retired; });
+    if (place == endpoints_.end()) place = endpoints_.emplace(place);
+    *place = make_endpoint(member.authority(), member, credentials_);
+    channels_.add(*place);
+  }
+}
+
 void Connection::leave_endpoint(std::size_t index) {
-  if (index != current_ || endpoints_.size() == 1) return;
-  current_ = (current_ + 1) % endpoints_.size();
+  if (index != current_ || endpoints_in_use() == 1) return;
+  do {
+    current_ = (current_ + 1) % endpoints_.size();
+  } while (endpoints_[current_]->retired);
   const bool had_answered = std::exchange(last_answer_, {}) != Time{};
   probed_.notify_all();
   if (had_answered)
@@ -83,7 +117,7 @@ void Connection::leave_endpoint(std::size_t index) {
 void Connection::leave_silent(std::size_t index, Time begun) {
   if (index != current_ || last_answer_ > begun) return;
   silence_ = std::min<Nanos>(silence_ * 3 / 2, kLastSilence);
-  if (endpoints_.size() == 1) return try_other_member();
+  if (endpoints_in_use() == 1) return try_other_member();
   leave_endpoint(index);
   cancel_calls(index);
   endpoints_[index]->cluster_id.reset();
@@ -243,7 +277,7 @@ Result<void> Connection::retry(Time deadline, const std::function<grpc::Status(T
       if (diagnose(status, deadline)) return Reason::kAccess;
       if (verdict.kind == Verdict::Kind::kStaleToken) {
         drop_token(token);
-        if (options_.user.empty() || ++logins > 2) return Reason::kAccess;
+        if (!may_repeat(logins++)) return Reason::kAccess;
         continue;
       }
       // A slow server gets more time at the next try: a long listing must end one day.

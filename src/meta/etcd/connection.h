@@ -93,6 +93,9 @@ class Connection {
   Revision newest_revision() const { return newest_revision_; }
   void rewind_revision(Revision revision) { newest_revision_ = revision; }
 
+  // Uses these endpoints from now on. The current one stays, because it is known to work.
+  void use_members(const std::vector<input::Endpoint>& members);
+
   // Leaves that endpoint for the next one, unless somebody did already.
   void leave_endpoint(std::size_t index);
   // The same where nothing has been answered there since `begun`: a member that hangs (its disk,
@@ -120,6 +123,10 @@ class Connection {
   // As judge(), for a call sent with `token`. If a call without a token is denied, authentication
   // has been enabled since the last login.
   Verdict judge_call(const grpc::Status& status, const std::string& token) const;
+
+  // After kStaleToken: whether to send the call again. Without a user, the cause is a concurrent
+  // change of etcd's users or roles.
+  bool may_repeat(unsigned repeats) const { return repeats < (options_.user.empty() ? 16 : 2); }
 
   // One try on the present endpoint; blocks until answered or `until`. unpack() runs on the
   // completion thread. `out` is set with an OK status only.
@@ -149,6 +156,7 @@ class Connection {
   void note_answer(Nanos took, bool by_quorum);
   void note_failure(const grpc::Status& status, Nanos took);  // of the current endpoint
   void cancel_calls(std::size_t index);
+  std::size_t endpoints_in_use() const;
 
   // connection_probe.cc; only survey() blocks.
   void probe(const EndpointPtr& endpoint, std::function<void()> then = {});

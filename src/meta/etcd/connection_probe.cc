@@ -139,7 +139,7 @@ grpc::Status Connection::select_endpoint(Time until) {
     } else if (!left() && !endpoint->probe_status.ok()) {
       reconnect(index);
       leave_endpoint(index);
-      if (++failures >= endpoints_.size()) return endpoint->probe_status;
+      if (++failures >= endpoints_in_use()) return endpoint->probe_status;
     }
     if (runtime_.now() >= until) return timed_out();
   }
@@ -169,7 +169,7 @@ void Connection::reconnect(std::size_t index) {
 }
 
 void Connection::try_other_member() {
-  if (endpoints_.size() == 1) reconnect(0);
+  if (endpoints_in_use() == 1) reconnect(current_);
 }
 
 }  // namespace etcfs::meta::etcd

@@ -56,6 +56,7 @@ EndpointPtr make_endpoint(const std::string& address, const input::Endpoint& ser
   endpoint->lease = pb::Lease::NewStub(endpoint->channel);
   endpoint->maintenance = pb::Maintenance::NewStub(endpoint->channel);
   endpoint->auth = pb::Auth::NewStub(endpoint->channel);
+  endpoint->cluster = pb::Cluster::NewStub(endpoint->channel);
   return endpoint;
 }
 

@@ -32,7 +32,9 @@ struct Endpoint {
   std::unique_ptr<pb::Lease::Stub> lease;
   std::unique_ptr<pb::Maintenance::Stub> maintenance;
   std::unique_ptr<pb::Auth::Stub> auth;
+  std::unique_ptr<pb::Cluster::Stub> cluster;
 
+  bool retired = false;  // no longer a member; it only fills its index
   bool probing = false;
   grpc::Status probe_status;
   std::optional<std::uint64_t> cluster_id;  // empty: needs a probe; 0: a proxy left the id out

@@ -8,8 +8,10 @@
 #include <utility>
 
 #include "base/log.h"
+#include "input/members_file.h"
 #include "meta/etcd/connection.h"
 #include "meta/etcd/keep_alive.h"
+#include "meta/etcd/member_follower.h"
 #include "meta/etcd/messages.h"
 #include "meta/etcd/metrics_page.h"
 #include "meta/etcd/watch_mux.h"
@@ -35,6 +37,7 @@ class EtcdKv final : public Kv {
       : connection_(runtime, options, std::move(credentials), std::move(endpoints)),
         watches_(connection_) {
     connection_.on_endpoint_changed([this] { watches_.endpoint_changed(); });
+    if (!options.members_file.empty()) follower_.emplace(connection_);
   }
 
   Result<RangeReply> range(const RangeOp& op, Revision at, Time deadline) override {
@@ -98,7 +101,7 @@ class EtcdKv final : public Kv {
 
   TxnOutcome try_txn(const Txn& txn, Time deadline) {
     TxnOutcome outcome;
-    for (bool again : {true, false}) {
+    for (unsigned repeats = 0;; ++repeats) {
       if (auto ready = connection_.log_in(deadline); !ready) {
         if (ready.error() == Reason::kAccess) outcome.kind = TxnOutcome::Kind::kRefused;
         outcome.reason = ready.error();
@@ -122,10 +125,9 @@ class EtcdKv final : public Kv {
       outcome.kind = TxnOutcome::Kind::kRefused;
       if (verdict.kind == Verdict::Kind::kRefused) return outcome;
       connection_.drop_token(token);
-      if (connection_.options().user.empty() || !again) return outcome;
-      outcome.kind = TxnOutcome::Kind::kUnknown;  // until the second try has said more
+      if (!connection_.may_repeat(repeats)) return outcome;
+      outcome.kind = TxnOutcome::Kind::kUnknown;  // until the next try has said more
     }
-    return outcome;
   }
 
   Result<std::int64_t> lease_grant(std::chrono::seconds ttl, Time deadline) override {
@@ -224,6 +226,7 @@ class EtcdKv final : public Kv {
   Connection connection_;
   etcd::WatchMux watches_;
   etcd::MetricsPage metrics_;
+  std::optional<etcd::MemberFollower> follower_;
 };
 
 // --- connect ---
@@ -251,7 +254,11 @@ Result<std::unique_ptr<Kv>> connect(const EtcdOptions& options) {
   const auto credentials = rt::offload([options] { return etcd::Credentials::load(options); });
   if (!credentials) return refuse(Reason::kNotFound, credentials.message());
   std::vector<etcd::EndpointPtr> endpoints;
-  for (const std::string& text : options.endpoints) {
+  const auto known = [options] {
+    return input::with_known_members(options.endpoints, options.members_file);
+  };
+  for (const std::string& text :
+       options.members_file.empty() ? options.endpoints : rt::offload(known)) {
     const auto server = input::parse_endpoint(text);
     if (!server) return refuse(Reason::kInvalid, server.message());
     endpoints.push_back(etcd::make_endpoint(text, *server, *credentials));
@@ -259,6 +266,18 @@ Result<std::unique_ptr<Kv>> connect(const EtcdOptions& options) {
   if (endpoints.empty()) return Reason::kInvalid;
   return std::unique_ptr<Kv>(std::make_unique<EtcdKv>(rt::Runtime::current(), options, *credentials,
                                                       std::move(endpoints)));
+}
+
+std::optional<CertificateExpiry> first_expiry(const EtcdOptions& options, Nanos limit) {
+  const auto credentials = etcd::Credentials::load(
+      {.ca_file = options.ca_file, .cert_file = options.cert_file, .key_file = options.key_file});
+  if (!credentials) return std::nullopt;
+  std::vector<input::Endpoint> servers;
+  for (const std::string& text : input::current_members(options.endpoints, options.members_file))
+    if (const auto server = input::parse_endpoint(text);
+        server && (server->tls || credentials->has_tls_files()))
+      servers.push_back(*server);
+  return etcd::first_expiry(servers, credentials->tls_files(), limit);
 }
 
 }  // namespace etcfs::meta

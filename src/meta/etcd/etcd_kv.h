@@ -9,6 +9,7 @@
 
 #include <functional>
 #include <memory>
+#include <optional>
 #include <string>
 #include <vector>
 
@@ -24,6 +25,10 @@ struct EtcdOptions {
   std::string user, password;                // empty user: no authentication
   Nanos attempt = 2s;                        // how long one try of a repeatable call may take
   std::string password_file;  // instead of `password`; read again when etcd rejects the login
+
+  // Optional. The client follows etcd's member list and keeps it in this file, whose endpoints it
+  // also uses at its start.
+  std::string members_file;
 
   // Optional. Receives the cause, as a message for the user, when connect() or a login fails, and
   // an empty string when a later call succeeds. Until etcd first replies, failures to connect are
@@ -42,5 +47,13 @@ struct EtcdOptions {
 // ones are not). kInvalid: no endpoint, or one that is malformed; kNotFound: a file that cannot be
 // read.
 Result<std::unique_ptr<Kv>> connect(const EtcdOptions& options);
+
+struct CertificateExpiry {
+  WallTime time;
+  std::string certificate;  // which one, for a message
+};
+// Of the client's certificate, the members' and their CAs. Nullopt without TLS. Blocks the thread
+// for up to `limit`, plus the time to resolve names.
+std::optional<CertificateExpiry> first_expiry(const EtcdOptions& options, Nanos limit);
 
 }  // namespace etcfs::meta

@@ -258,6 +258,40 @@ Diagnosis diagnose_tls(const std::vector<input::Endpoint>& endpoints, const TlsF
   return diagnosis;
 }
 
+std::optional<CertificateExpiry> first_expiry(const std::vector<input::Endpoint>& servers,
+                                              const TlsFiles& files, Nanos limit) {
+  std::optional<CertificateExpiry> first;
+  const auto note = [&first](const X509* certificate, std::string name) {
+    std::tm calendar{};
+    if (!certificate || ASN1_TIME_to_tm(X509_get0_notAfter(certificate), &calendar) != 1) return;
+    if (const WallTime time{::timegm(&calendar)}; !first || time < first->time)
+      first = {time, std::move(name)};
+  };
+  for (const Certificate& own : certificates_in(files.cert))
+    note(own.get(), "the certificate in " + files.cert.path);
+  const Context context(SSL_CTX_new(TLS_client_method()));
+  if (!context) return first;
+  load_authorities(context.get(), files.ca);
+  load_identity(context.get(), files);
+  for (const input::Endpoint& server : servers) {
+    const Session session = new_session(context.get(), server);
+    SSL* const ssl = session.get();
+    if (ssl == nullptr) continue;
+    SSL_set_verify(ssl, SSL_VERIFY_NONE, nullptr);  // an expired certificate must be seen too
+    const Socket socket(server, Clock::now() + limit / static_cast<int>(servers.size()));
+    // The server logs an error unless it gets the client's last message of the handshake.
+    if (char byte = 0;
+        complete(ssl, socket, [&] { return SSL_connect(ssl); }) && SSL_shutdown(ssl) >= 0)
+      complete(ssl, socket, [&] { return SSL_read(ssl, &byte, 1); });
+    const STACK_OF(X509)* const chain = SSL_get0_verified_chain(ssl);
+    for (int i = 0; i < sk_X509_num(chain); ++i)
+      note(sk_X509_value(chain, i),
+           (i == 0 ? "the certificate of " : "a CA certificate of ") + server.authority());
+  }
+  ERR_clear_error();
+  return first;
+}
+
 // With HTTP/1.0 the body is not chunked, and ends with the connection.
 std::string http_get(const input::Endpoint& endpoint, const TlsFiles& files,
                      const std::string& path, Nanos limit) {

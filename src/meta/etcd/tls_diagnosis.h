@@ -7,6 +7,7 @@
 
 #include "base/units.h"
 #include "input/endpoint.h"
+#include "meta/etcd/etcd_kv.h"
 
 namespace etcfs::meta::etcd {
 
@@ -26,6 +27,10 @@ struct Diagnosis {
 // the time to resolve names. Silent endpoints take two seconds of it at most.
 Diagnosis diagnose_tls(const std::vector<input::Endpoint>& endpoints, const TlsFiles& files,
                        Nanos limit);
+
+// Skips the servers that do not reply within their share of `limit`. Blocks the whole thread.
+std::optional<CertificateExpiry> first_expiry(const std::vector<input::Endpoint>& servers,
+                                              const TlsFiles& files, Nanos limit);
 
 // Returns what arrives of the response within `limit`, with its header. Blocks the whole thread.
 std::string http_get(const input::Endpoint& endpoint, const TlsFiles& files,
