@@ -2,18 +2,15 @@
 
 import contextlib
 import dataclasses
-import os
 import re
-import signal
-import subprocess
-from datetime import datetime, timezone
 from pathlib import Path
 from typing import Iterator
 
 import testbed
 from rig import debian
-from rig.host import Failure, run, wait_for
-from testbed import netbed, workers
+from rig.host import Failure, run
+from testbed import netbed
+from testbed.systemd_host import Host
 
 FS = "data"
 MOUNT = "/mnt/data"
@@ -21,11 +18,6 @@ MOUNT = "/mnt/data"
 PACKAGES = ("dbus", "libvirt-daemon-system", "libvirt-clients", "qemu-system-x86", "qemu-utils",
             "samba", "samba-vfs-modules", "smbclient", "ctdb", "ethtool",
             "postgresql-15", "activemq", "default-jdk-headless", "dovecot-imapd", "openssh-server")
-ENVIRONMENT = {"PATH": "/usr/sbin:/usr/bin", "HOME": "/root", "LANG": "C.UTF-8", "DEBIAN_FRONTEND": "noninteractive"}
-# Shows where a host hangs. Only the last command needs an answer from systemd, and none needs one from EtcFS.
-SHOW_STATE = """set +e
-ps -eLo pid,tid,stat,time,wchan:32,comm
-timeout 5 systemctl list-jobs --after"""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -40,80 +32,6 @@ def base_root(deb: Path) -> Path:
     """Downloads, so call it before entering a network namespace."""
     depends = re.findall(r"(?:^|, )([\w.+-]+)", run("dpkg-deb", "-f", deb, "Depends"))
     return debian.root_tree([*PACKAGES, *depends])
-
-
-class Host:
-    def __init__(self, bed: netbed.NetBed, name: str, base: Path, logs: Path) -> None:
-        self.name = name
-        self.address = bed.address_of(name)
-        self._bed, self._base, self._logs = bed, base, logs
-        self._directory = bed.dir / f"host-{name}"
-        self._pid = 0
-
-    def __truediv__(self, path: str) -> Path:
-        """A file of the running host, as this process can open it."""
-        return Path(f"/proc/{self._pid}/root") / path.lstrip("/")
-
-    def running(self) -> bool:
-        return self._pid != 0
-
-    def power_on(self) -> None:
-        """Boots the host with its own files as it left them. The caller mounts EtcFS."""
-        pid_file = self._directory / "pid"
-        pid_file.unlink(missing_ok=True)
-        script = Path(__file__).with_name("boot-host")
-        self._bed.spawn(f"host-{self.name}", self._bed.on_host(self.name, [
-            "unshare", "--mount", script, self.name, self._base, self._directory, self._bed.device]))
-        self._pid = int(wait_for(f"{self.name} to boot", lambda: pid_file.exists() and pid_file.read_text(), 60, 0.02))
-        wait_for(f"systemd on {self.name}", (self / "run/systemd/private").exists, 60, 0.02)
-        self.attempt("systemctl is-system-running --wait")
-
-    def power_off(self) -> None:
-        """Ends all its processes at once. What they have written to its own files stays."""
-        self.note("power off")
-        os.kill(self._pid, signal.SIGKILL)
-        self._pid = 0
-        if not testbed.wait_gone(self._bed.pid_file(f"host-{self.name}"), 60):
-            raise Failure(f"the processes of {self.name} do not end")
-
-    def argv(self, script: str) -> list[str]:
-        """The command that runs `script` on the host, for subprocess.Popen with ENVIRONMENT."""
-        return ["nsenter", "--mount", "--net", "--pid", "--uts", "--ipc", "--cgroup", "--target", str(self._pid),
-                "bash", "-euo", "pipefail", "-c", script]
-
-    def attempt(self, script: str, timeout: float = 120) -> tuple[int, str]:
-        self.note(f"$ {script}")
-        with open(os.memfd_create("output"), "w+", errors="replace") as output:  # A daemon would keep a pipe open.
-            status = subprocess.call(self.argv(script), env=ENVIRONMENT, timeout=timeout, stdin=subprocess.DEVNULL,
-                                     stdout=output, stderr=output)
-            output.seek(0)
-            text = output.read().strip()
-        self.note(f"status {status}\n{text}".rstrip())
-        return status, text
-
-    def run(self, script: str, timeout: float = 120) -> str:
-        status, output = self.attempt(script, timeout)
-        if status != 0:
-            raise Failure(f"{self.name}: `{script}` ended with status {status}: {output}")
-        return output
-
-    def note(self, text: str) -> None:
-        with open(self._logs / "commands.log", "a") as log:
-            print(f"{datetime.now(timezone.utc):%T.%f} {self.name}: {text}", file=log)
-
-    def etcfs_log(self) -> str:
-        files = (self._directory / "upper/var/log").glob("etcfs-*.log")
-        return "".join(file.read_text(errors="replace") for file in files)
-
-    def save_logs(self) -> None:
-        (self._logs / f"{self.name}.log").write_text(self.etcfs_log())
-        if self.running():
-            state = testbed.run(self.argv(SHOW_STATE), check=False, env=ENVIRONMENT).stdout
-            (self._logs / f"{self.name}.state").write_text(f"{workers.where(self._pid)}\n{state}")
-            (self._logs / f"{self.name}.journal").write_text(
-                run(*self.argv("journalctl --merge --no-pager -o short-precise")))
-        testbed.run(["rsync", "-a", "--exclude=journal", f"{self._directory}/upper/var/log/", self._logs / self.name],
-                    check=False)
 
 
 class Site:

@@ -11,8 +11,8 @@ import tempfile
 from pathlib import Path
 from typing import Iterator
 
-from hosts import ENVIRONMENT
 from rig.host import Failure, run
+from testbed.systemd_host import ENVIRONMENT
 
 USER, PASSWORD = "alice", "secret"
 
