@@ -1,4 +1,5 @@
-# Publishes the tag vVERSION: the packages as a release, the repositories on GitHub Pages, and the image on ghcr.io.
+# Publishes the tag vVERSION or vVERSION-REBUILD: the packages as a release, the repositories on GitHub Pages, and the
+# image and the chart on ghcr.io.
 # docs/packaging.md lists the settings that it needs.
 name: release
 
@@ -22,6 +23,8 @@ jobs:
     container:
       image: debian:12
       options: --privileged # buildah creates mount namespaces
+    outputs:
+      etcd: ${{ steps.etcd.outcome }}
     steps:
       - name: Install git and gpg
         run: |
@@ -36,7 +39,8 @@ jobs:
         env:
           HAS_KEY: ${{ secrets.SIGNING_KEY != '' }}
         run: |
-          if ! grep -qF "project(etcfs VERSION ${GITHUB_REF_NAME#v} " CMakeLists.txt; then
+          if ! [[ $GITHUB_REF_NAME =~ ^v([0-9.]+)(-[0-9]+)?$ ]] ||
+            ! grep -qF "project(etcfs VERSION ${BASH_REMATCH[1]} " CMakeLists.txt; then
             echo "::error::The tag $GITHUB_REF_NAME differs from the version in CMakeLists.txt."
             exit 1
           fi
@@ -44,8 +48,13 @@ jobs:
             echo "::error::The secret SIGNING_KEY is not set."
             exit 1
           fi
-      - name: Build the image
-        run: ./dev image --arch amd64,arm64
+      # Debian testing can move to an etcd that we do not accept yet, which must not hold back a fix of the packages.
+      - name: Build the image and etcd's packages
+        id: etcd
+        continue-on-error: true
+        run: |
+          ./dev image --arch amd64,arm64 --version "${GITHUB_REF_NAME#v}"
+          ./dev package etcd --arch amd64,arm64 --version "${GITHUB_REF_NAME#v}"
       - name: Build and sign the packages
         env:
           SIGNING_KEY: ${{ secrets.SIGNING_KEY }}
@@ -56,7 +65,11 @@ jobs:
           gpg --batch --import <<<"$SIGNING_KEY"
           unset SIGNING_KEY
           key=$(gpg --with-colons --list-secret-keys | awk -F: '$1 == "fpr" && !found++ { print $10 }')
-          ./dev package --arch amd64,arm64 --key "$key"
+          ./dev package deb rpm tarball repository --arch amd64,arm64 --version "${GITHUB_REF_NAME#v}" --key "$key"
+      - name: Collect the libraries' sources and the chart
+        run: |
+          packaging/make-sources "dist/etcfs-${GITHUB_REF_NAME#v}-library-sources.tar" dist/etcfs_*.deb
+          cp -r deploy/helm/etcfs dist/chart
       - uses: actions/upload-artifact@v4
         with:
           name: dist
@@ -80,15 +93,20 @@ jobs:
       - uses: actions/download-artifact@v5
         with:
           name: dist
-      - name: Push the image
+      - name: Push the image and the chart
+        if: needs.build.outputs.etcd == 'success'
         env:
           GH_TOKEN: ${{ github.token }}
         run: |
           sudo apt-get update
           sudo apt-get install -y skopeo
-          version=${GITHUB_REF_NAME#v}
+          version=${GITHUB_REF_NAME#v} image=ghcr.io/${GITHUB_REPOSITORY,,}
           skopeo login --username "$GITHUB_ACTOR" --password-stdin ghcr.io <<<"$GH_TOKEN"
-          skopeo copy --all "oci-archive:etcfs-$version-oci.tar" "docker://ghcr.io/${GITHUB_REPOSITORY,,}:$version"
+          skopeo copy --all "oci-archive:etcfs-$version-oci.tar" "docker://$image:$version"
+          sed -i "s|^  repository: localhost/etcfs.*|  repository: $image|" chart/values.yaml
+          helm package chart --version "$version" --app-version "$version"
+          helm registry login --username "$GITHUB_ACTOR" --password-stdin ghcr.io <<<"$GH_TOKEN"
+          helm push "etcfs-$version.tgz" "oci://$image/charts"
       - uses: actions/upload-pages-artifact@v4
         with:
           path: repository
@@ -101,4 +119,9 @@ jobs:
           gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --verify-tag \
             --title "EtcFS ${GITHUB_REF_NAME#v}" \
             --notes "See the [changelog]($GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/CHANGELOG.md)." \
-            ./*.deb ./*.rpm ./*.tar.gz SHA256SUMS SHA256SUMS.asc repository/etcfs.asc
+            ./*.deb ./*.rpm ./*.tar.gz ./*-library-sources.tar SHA256SUMS SHA256SUMS.asc repository/etcfs.asc
+      - name: Report what is missing
+        if: needs.build.outputs.etcd != 'success'
+        run: |
+          echo "::error::The packages are published, but the image, the chart and etcfs-etcd are not."
+          exit 1

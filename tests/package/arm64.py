@@ -54,11 +54,15 @@ class Arm64(Case):
         debs = [f"etcfs_{version}_{name}.deb" for name in ("amd64", "arm64")]
         rpms = [f"etcfs-{version}-1.{name}.rpm" for name in ("x86_64", "aarch64")]
         tarballs = [f"etcfs-{version}-linux-{name}.tar.gz" for name in ("x86_64", "aarch64")]
-        self.assertCountEqual(re.findall(r" (\S+)", (self.output / "SHA256SUMS").read_text()), debs + rpms + tarballs)
+        etcds = [path.name for path in self.output.glob("etcfs-etcd*")]
+        self.assertCountEqual([re.search(r"[^._]+(_64)?(?=.(deb|rpm)$)", name)[0] for name in etcds],
+                              ["amd64", "arm64", "x86_64", "aarch64"])
+        self.assertCountEqual(re.findall(r" (\S+)", (self.output / "SHA256SUMS").read_text()),
+                              debs + rpms + tarballs + etcds)
         index = (self.output / "repository/apt/Packages").read_text()
-        self.assertCountEqual(re.findall("Architecture: (.*)", index), ["amd64", "arm64"])
+        self.assertCountEqual(re.findall("Architecture: (.*)", index), ["amd64", "arm64"] * 2)
         index = gzip.decompress(next(self.output.glob("repository/dnf/repodata/*primary.xml.gz")).read_bytes())
-        self.assertCountEqual(re.findall(b"<arch>(.*)</arch>", index), [b"x86_64", b"aarch64"])
+        self.assertCountEqual(re.findall(b"<arch>(.*)</arch>", index), [b"x86_64", b"aarch64"] * 2)
 
         deb, rpm, tarball = map(self.directory, ("deb", "rpm", "tarball"))
         run(["dpkg-deb", "--extract", self.output / debs[1], deb])

@@ -26,7 +26,7 @@ def make_packages(output, *arguments, **settings):
 def package(kind, version=None):
     output = options.scratch / f"{kind}-{version}"
     make_packages(output, kind, *(["--version", version] if version else []))
-    return next(output.glob("etcfs*"))
+    return min(output.glob("etcfs*"), key=lambda path: path.suffix)  # of etcd's two, the .deb
 
 
 @functools.cache
