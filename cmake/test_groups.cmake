@@ -18,5 +18,5 @@ etcfs_test_group(src/fs kernel/kernel lifetime mount/mount namespace/namespace o
 etcfs_test_group(src/fs kernel/inode_retainer quota/quota_escrow)
 etcfs_test_group(src/fuse init kernel_cache kill_watch procfs/kernel_stack reply recovery/request_journal tracking/request_tracker)
 etcfs_test_group(src/ctl backup/restore dump/dump output)
-etcfs_test_group(src/ctl diff/tree_diff doctor/kernel_checks doctor/server_checks mkfs_etcd)
+etcfs_test_group(src/ctl diff/tree_diff doctor/kernel_checks doctor/server_checks mkfs_etcd setup/setup)
 etcfs_test_group(src/daemon command_agent config environment/memory_limit environment/oom_score lifecycle/daemon supervisor)

@@ -1,6 +1,6 @@
 <?xml version="1.0" encoding="utf-8"?>
 <service>
   <short>EtcFS</short>
-  <description>The hosts that mount an EtcFS filesystem connect to each other, which makes shared work faster.</description>
-  <port protocol="tcp" port="24400-24463"/>
+  <description>The etcd of etcfsctl cluster, and the connections between hosts that make shared work faster.</description>
+  <port protocol="tcp" port="24398-24463"/>
 </service>

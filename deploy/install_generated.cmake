@@ -9,7 +9,7 @@ function(install_generated name destination)
   set(CMAKE_INSTALL_MANIFEST_FILES "${CMAKE_INSTALL_MANIFEST_FILES}" PARENT_SCOPE)
 endfunction()
 
-foreach(unit etcfs@.service etcfs-backup@.service etcfs-replicate@.service)
+foreach(unit etcfs@.service etcfs-backup@.service etcfs-cluster.service etcfs-replicate@.service)
   configure_file("${CMAKE_CURRENT_LIST_DIR}/systemd/${unit}.in" "${generated}/${unit}" @ONLY)
   install_generated(${unit} "${prefix}/lib/systemd/system")
 endforeach()

@@ -191,7 +191,8 @@ class Mkfs {
     super_.incompatible_features = o_.no_features ? 0 : meta::kKnownFeatures;
     if (o_.no_checksums) super_.incompatible_features &= ~meta::kFeatureChecksums;
     super_.created = rt::Runtime::current().wall_now();
-    for (int i = 0; i < 2; ++i) {
+    super_.uuid = o_.uuid;
+    while (super_.uuid.size() < 16) {
       const std::uint64_t random = rt::Runtime::current().random();
       super_.uuid.append(reinterpret_cast<const char*>(&random), sizeof random);
     }

@@ -124,7 +124,12 @@ int Context::require_filesystem() const {
 }
 
 bool Context::confirm(std::string_view question, std::string_view expected) const {
-  (common.json ? err : out) << question << std::flush;
+  return ask_user(question, expected, common.json ? err : out, err);
+}
+
+bool ask_user(std::string_view question, std::string_view expected, std::ostream& out,
+              std::ostream& err) {
+  out << question << std::flush;
   std::string answer;
   if (std::getline(std::cin, answer)) return answer == expected;
   err << "\netcfsctl: standard input has ended; --yes skips the question\n";

@@ -64,6 +64,10 @@ struct Context {
   bool confirm(std::string_view question, std::string_view expected) const;
 };
 
+// The same outside a session.
+bool ask_user(std::string_view question, std::string_view expected, std::ostream& out,
+              std::ostream& err);
+
 inline constexpr int kFailed = 1, kUsage = 2;
 
 // Connects and runs the command in a fiber; its exit status. `failed`: the status when there is no

@@ -10,6 +10,7 @@
   source12    git clone of HEAD, cmake, build, install and mount on Debian 12
   source13    the same on Debian 13
   testing     the same on Debian testing, whose compiler and libraries are the newest
+  cluster     etcfsctl cluster on hosts with systemd and sshd; cluster.CLASS[.TEST] runs a part of it
 
 These parts run only if they are named:
 
@@ -266,7 +267,7 @@ class Workflow(unittest.TestCase):
 DEFAULT_PARTS = {"deb": "__main__.Deb", "rpm": "rpms.Rpm", "tarball": "__main__.Tarball",
                  "repository": "repositories.Repository", "arguments": "arguments.Arguments", "guide": "__main__.Guide",
                  "source12": "__main__.Source.test_debian12", "source13": "__main__.Source.test_debian13",
-                 "testing": "__main__.Source.test_debian_testing"}
+                 "testing": "__main__.Source.test_debian_testing", "cluster": "cluster"}
 PARTS = {**DEFAULT_PARTS, "arm64": "arm64.Arm64", "workflow": "__main__.Workflow"}
 
 
@@ -281,15 +282,16 @@ def main():
     parser.add_argument("--cmake", action="append", default=[], metavar="ARG",
                         help="for the source builds, such as --cmake=-DCMAKE_BUILD_TYPE=None (unoptimized)")
     parser.parse_intermixed_args(namespace=options)
-    if unknown := set(options.parts) - set(PARTS):
+    if unknown := {part for part in options.parts if not part.startswith("cluster.")} - set(PARTS):
         parser.error(f"unknown part {min(unknown)}; the parts are {', '.join(PARTS)}")
     if os.geteuid() != 0:
         parser.error("run it as root")
-    names = [PARTS[part] for part in options.parts or DEFAULT_PARTS]
+    names = [PARTS.get(part, part) for part in options.parts or DEFAULT_PARTS]
     if options.previous:
         if not options.previous.exists():
             parser.error(f"{options.previous} does not exist")
         names.append("__main__.Previous" if options.previous.is_dir() else "__main__.PreviousDeb")
+    names.sort(key=lambda name: name.startswith("cluster"))  # it leaves this process without a route out
     testbed.isolate_mounts()
     with tempfile.TemporaryDirectory() as scratch, testbed.Testbed.temporary(3 * DEADLINE_S) as options.shared_bed:
         options.scratch = pathlib.Path(scratch)

@@ -2,12 +2,12 @@
 
 #include <fcntl.h>
 #include <fmt/format.h>
-#include <spawn.h>
 #include <sys/wait.h>
 
 #include <array>
 #include <csignal>
 
+#include "ctl/process/programs.h"
 #include "rt/rt.h"
 
 namespace etcfs::ctl {
@@ -26,34 +26,10 @@ Result<std::array<block::Fd, 2>> make_pipe() {
 
 }  // namespace
 
-Result<void> PipedChild::start(std::vector<std::string> arguments) {
+Result<void> PipedChild::start(std::vector<std::string> arguments, int errors) {
   ETCFS_TRY(auto down, make_pipe());
   ETCFS_TRY(auto up, make_pipe());
-  std::vector<char*> words;
-  words.reserve(arguments.size() + 1);
-  for (std::string& argument : arguments) words.push_back(argument.data());
-  words.push_back(nullptr);
-
-  posix_spawn_file_actions_t actions;
-  ::posix_spawn_file_actions_init(&actions);
-  ::posix_spawn_file_actions_adddup2(&actions, down[0].get(), STDIN_FILENO);
-  ::posix_spawn_file_actions_adddup2(&actions, up[1].get(), STDOUT_FILENO);
-  // This process ignores these signals, but the programs of a pipeline rely on them.
-  sigset_t defaults;
-  ::sigemptyset(&defaults);
-  for (const int number : {SIGPIPE, SIGXFSZ}) ::sigaddset(&defaults, number);
-  posix_spawnattr_t attributes;
-  ::posix_spawnattr_init(&attributes);
-  ::posix_spawnattr_setsigdefault(&attributes, &defaults);
-  ::posix_spawnattr_setflags(&attributes, POSIX_SPAWN_SETSIGDEF);
-  const int error = ::posix_spawnp(&child_, words[0], &actions, &attributes, words.data(), environ);
-  ::posix_spawnattr_destroy(&attributes);
-  ::posix_spawn_file_actions_destroy(&actions);
-  if (error != 0) {
-    child_ = 0;
-    errno = error;
-    return system_failure("cannot run " + arguments[0]);
-  }
+  ETCFS_TRY(child_, spawn(std::move(arguments), down[0].get(), up[1].get(), errors));
   output_ = std::move(down[1]);
   input_ = std::move(up[0]);
   ::fcntl(output_.get(), F_SETFL, O_NONBLOCK);

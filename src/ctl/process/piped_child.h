@@ -15,7 +15,7 @@ class PipedChild {
   ~PipedChild() { close(); }
 
   // The first argument is the program, which is searched in PATH.
-  Result<void> start(std::vector<std::string> arguments);
+  Result<void> start(std::vector<std::string> arguments, int errors = STDERR_FILENO);
   int input() const { return input_.get(); }
   int output() const { return output_.get(); }  // it does not block
 

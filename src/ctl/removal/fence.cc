@@ -14,6 +14,7 @@
 #include "ctl/mkfs_etcd.h"
 #include "ctl/node_records.h"
 #include "ctl/output.h"
+#include "ctl/removal/forget.h"
 #include "ctl/verb.h"
 #include "meta/schema/barred_epoch.h"
 
@@ -146,8 +147,10 @@ Result<bool> owns_arenas(const Context& context, const NodeName& node) {
   return found;
 }
 
-// A refusal has a message. epoch/ stays, so no number is reused. A node without a heartbeat record
-// counts as cleanly unmounted, hence the need for proof.
+}  // namespace
+
+// epoch/ stays, so no number is reused. A node without a heartbeat record counts as cleanly
+// unmounted, hence the need for proof.
 Result<void> forget_node(const Context& context, const NodeName& node) {
   ETCFS_TRY(const Standing s, look(context, node));
   if (s.holds_epoch())
@@ -167,6 +170,8 @@ Result<void> forget_node(const Context& context, const NodeName& node) {
   ETCFS_TRY(const bool done, commit(context, txn));
   return done ? Result<void>() : Err(Reason::kConflict, "has changed meanwhile: try again");
 }
+
+namespace {
 
 // The record of a preempted host stays. Such a host passes every check of forget_node while it
 // still runs with writes queued, and only the record keeps the reservation that shuts them out.
