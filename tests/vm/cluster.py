@@ -21,7 +21,7 @@ from testbed import etcd_command
 FS = "data"
 MOUNT = "/mnt/data"
 ETCD = f"{HOST}:2379"
-NUMBERS = {"a": 11, "b": 12, "target": storage.TARGET_NUMBER}
+NUMBERS = {"a": 11, "b": 12, "c": 13, "target": storage.TARGET_NUMBER}
 NODE_SETUP = storage.INITIATOR_SETUP + f"""
 mkdir -p {MOUNT}
 touch /var/log/etcfs-$(hostname).log
@@ -60,6 +60,7 @@ class System:
     root: Path
     setup: str = ""
     security: str = NO_SECURITY
+    on_all_nodes: bool = False  # Otherwise only node a boots it.
 
 
 def expect(actual: object, wanted: object, what: str) -> None:
@@ -91,10 +92,12 @@ class Cluster:
         self.connection = f"--etcd {ETCD}"  # For etcfsctl.
         self._with_loss: set[Guest] = set()
         self._expected_logs: list[str] = []
-        network = Network()
+        self._network = network = Network()
         self.target = storage.make_target(network, directory, settings.target_root)
         self.disk = storage.DISKS[device](self.target, directory)
         system = system_of_a or System(settings.node_root)
+        self._root_of_others = system.root if system.on_all_nodes else settings.node_root
+        self._added: list[Guest] = []
         self.a = Guest(network, directory, "a", NUMBERS["a"], kernels[0], system.root,
                        system.setup + NODE_SETUP + setup, security=system.security)
         if kernels[1] in ARM64_KERNELS:
@@ -102,7 +105,7 @@ class Cluster:
             self.b: Guest = Arm64Guest(network, directory, "b", NUMBERS["b"], kernels[1], settings.arm64_root,
                                        ARM64_SETUP)
         else:
-            self.b = Guest(network, directory, "b", NUMBERS["b"], kernels[1], settings.node_root, NODE_SETUP + setup)
+            self.b = Guest(network, directory, "b", NUMBERS["b"], kernels[1], self._root_of_others, NODE_SETUP + setup)
         self.nodes = (self.a, self.b)
         self._etcd = spawn(etcd_command("etcd", f"http://{ETCD}", "http://127.0.0.1:2380"), directory / "etcd.log")
 
@@ -111,8 +114,15 @@ class Cluster:
             guest.restore()
         self.on_both(self.disk.attach)
 
+    def add_node(self) -> Guest:
+        """Starts the guest c, which is not one of `nodes`."""
+        node = Guest(self._network, self.directory, "c", NUMBERS["c"], self.a.kernel, self._root_of_others, NODE_SETUP)
+        self._added.append(node)
+        self.power_on(node)
+        return node
+
     def close(self) -> None:
-        for guest in (*self.nodes, self.target):
+        for guest in (*self.nodes, *self._added, self.target):
             guest.power_off()
         self.disk.close()
         self._etcd.kill()

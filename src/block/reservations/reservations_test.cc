@@ -231,6 +231,20 @@ TEST_F(DeviceTopology, OnlyDisksAndMultipathMapsAreWhole) {
   EXPECT_FALSE(of("dm-0").paths[1].up);
 }
 
+TEST_F(DeviceTopology, LuksIsAsWholeAsItsDevice) {
+  put("sdb/sdb1/partition", "1");
+  put("dm-0/dm/uuid", "CRYPT-LUKS2-0123-shared");
+  stack("dm-0", "sdb");
+  put("dm-1/dm/uuid", "CRYPT-LUKS2-4567-part");
+  stack("dm-1", "sdb/sdb1");
+  put("dm-2/dm/uuid", "CRYPT-PLAIN-other");  // it can have any offset and size
+  stack("dm-2", "sdb");
+  EXPECT_EQ(of("dm-0").part, "");
+  EXPECT_EQ(of("dm-0").paths.size(), 1U);
+  EXPECT_EQ(of("dm-1").part, "a partition");
+  EXPECT_NE(of("dm-2").part, "");
+}
+
 TEST_F(DeviceTopology, TimeoutsCountRetriesAndReconnects) {
   put("session1/sda/device/timeout", "20");
   put("session1/iscsi_session/session1/recovery_tmo", "100");

@@ -71,7 +71,8 @@ void collect(const Path& directory, Topology& topology) {
   if (present(directory / "dm") &&
       (present(directory / "mq") || text_of(directory / "dm/uuid").starts_with("mpath-"))) {
     topology.multipath_maps.push_back(text_of(directory / "dm/name"));
-  } else if (!lower.empty() && topology.part.empty()) {
+  } else if (!lower.empty() && topology.part.empty() &&
+             !text_of(directory / "dm/uuid").starts_with("CRYPT-LUKS")) {  // it fills its device
     topology.part = "a logical volume or other stacked device";
   }
   for (const Path& device : lower) collect(resolved(device), topology);

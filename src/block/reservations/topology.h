@@ -19,7 +19,7 @@ struct DiskPath {
 struct Topology {
   std::vector<DiskPath> paths;
   std::vector<std::string> multipath_maps;  // device-mapper names
-  // "a partition" or the like. Empty for a whole disk, or a multipath map of one.
+  // "a partition" or the like. Empty for a whole disk, also under a multipath map or LUKS.
   std::string part;
 };
 

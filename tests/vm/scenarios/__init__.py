@@ -7,8 +7,8 @@ from typing import Callable
 
 from cluster import Cluster, System
 
-from . import (architectures, automount, fencing, kernels, multipath, qualify, reservations, restarts, selinux, sharing,
-               terraform)
+from . import (architectures, automount, fencing, kernels, multipath, qualify, reservations, restarts, selinux, setup,
+               sharing, terraform)
 
 OLD = ("6.1", "5.10")
 NEW = ("6.1", "recent")
@@ -80,5 +80,8 @@ SCENARIOS = [
     Scenario("service-killed", "scsi", OLD, partial(restarts.service_killed, whom="all")),
     Scenario("supervisor-killed", "scsi", OLD, partial(restarts.service_killed, whom="main")),
     Scenario("oom", "nvme", NEW, restarts.oom_kill, min_ttl=RESTART_TTL),
+    Scenario("luks-scsi", "scsi", OLD, setup.luks, system_of_a=setup.system, min_ttl=RESTART_TTL),
+    Scenario("luks-nvme", "nvme", OLD, setup.luks, system_of_a=setup.system, min_ttl=RESTART_TTL),
+    Scenario("cluster", "scsi", OLD, setup.create, system_of_a=setup.system, min_ttl=2 * RESTART_TTL, alone=True),
     Scenario("terraform", "nvme", OLD, terraform.boot_scripts, terraform.prepare, alone=True),
 ]
