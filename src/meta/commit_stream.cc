@@ -30,7 +30,6 @@ using log::field;
 // s.
 constexpr Nanos kPatience = 2s;                   // with a transaction; more where they take long
 constexpr Nanos kFirstLook = 1s, kLastLook = 5s;  // for an answer to whether it was applied
-constexpr Nanos kProbeDeadline = 5s;
 constexpr Nanos kGather = 50ms;  // steps that nobody waits for may wait for company this long
 constexpr Nanos kFirstBackoff = 5ms, kLastBackoff = 1s, kSlowRetry = 500ms;
 constexpr std::size_t kFixedOps = 3;  // two compares, the put of seq
@@ -465,39 +464,5 @@ void CommitStream::on_fenced(std::function<void()> fn) {
 }
 const CommitStream::Counters& CommitStream::counters() const { return impl_->counters; }
 const CommitStream::Limits& CommitStream::limits() const { return impl_->limits; }
-
-Result<std::size_t> probe_txn_ops(Kv& kv, const Keys& keys, std::size_t most, Time deadline) {
-  // The compare never holds, so nothing is read or written; the server counts all the same.
-  const auto fits = [&](std::size_t ops) -> Result<bool> {
-    Txn txn;
-    Compare never;
-    never.target = Compare::Target::kVersion;
-    never.op = Compare::Op::kLess;
-    never.key = keys.super();
-    txn.compares.push_back(std::move(never));
-    txn.success.assign(ops, RangeOp{keys.super(), {}, 0, false, true});
-    while (true) {
-      const Time now = rt::now();
-      if (now >= deadline) return Reason::kTimeout;
-      TxnOutcome outcome = kv.txn(txn, std::min<Time>(deadline, now + kProbeDeadline));
-      if (outcome.done()) return true;
-      if (outcome.kind == TxnOutcome::Kind::kRefused) {
-        if (outcome.reason == Reason::kTooManyOps) return false;
-        return outcome.reason;
-      }
-      rt::sleep_for(50ms);
-    }
-  };
-  ETCFS_TRY(const bool all, fits(most));
-  if (all) return most;
-  std::size_t good = 0, bad = most;  // `good` operations are allowed, `bad` are not
-  while (bad - good > 1) {
-    const std::size_t middle = good + (bad - good) / 2;
-    ETCFS_TRY(const bool ok, fits(middle));
-    (ok ? good : bad) = middle;
-  }
-  if (good == 0) return Reason::kTooManyOps;
-  return good;
-}
 
 }  // namespace etcfs::meta
