@@ -32,7 +32,7 @@ class MembersFile(CtlCase):
         (point / "after").write_text("new")
         self.bed.remount("a")
         self.assertEqual([(point / name).read_text() for name in ("before", "after")], ["kept", "new"])
-        self.assertEqual(self.doctor(point)["etcd-members"], "ok")
+        self.assertEqual(self.doctor(point)["etcd-member"], "ok")
 
 
 if __name__ == "__main__":
