@@ -171,6 +171,7 @@ class SimMount final : public replica::Mount {
   }
 
   void discard_staged(const std::function<bool(VolumeId)>& unwanted) override {
+    if (std::uncaught_exceptions() > 0) return;  // a killed process runs no destructor
     if (!locked_ || !unwanted(*locked_)) return;
     (void)host_.run("unstage",
                     [&](fs::Filesystem& fs) { return fs.unlink({}, kRootIno, name_of(*locked_)); });
