@@ -61,6 +61,7 @@ void Host::supervise() {
 }
 
 void Host::boot() {
+  const std::optional<Epoch> inherited = std::exchange(restarted_in_, {});
   const auto configure = [this](daemon::NodeConfig& config) {
     config.locks.in_place_grace = kInPlaceGrace;
     config.fence_agent = agent_;
@@ -86,6 +87,9 @@ void Host::boot() {
       cluster_.fail(name() + " does not start: " + std::string(reason_name(started->error())));
     return crash();
   }
+  // A late write can delay a successor beyond the TTL. Each fenced node starts afresh here, because
+  // the checks do not expect the errors that report its lost changes.
+  if (inherited && *inherited != node().epoch()) return crash();
   publish();
   up_ = true;
   lose_messages(message_loss_);
@@ -135,7 +139,9 @@ void Host::crash_for(Nanos downtime) {
 }
 
 void Host::restart_process() {
-  if (up_) end_process();
+  if (!up_) return;
+  restarted_in_ = epoch();
+  end_process();
 }
 
 void Host::lose_messages(unsigned per_10000) {

@@ -3,6 +3,7 @@
 #pragma once
 
 #include <functional>
+#include <optional>
 #include <string>
 
 #include "sim/host/sim_host.h"
@@ -56,6 +57,7 @@ class Host : public SimHost {
   cluster::FenceAgent* const agent_;
   bool wanted_ = false, up_ = false, knows_fence_ = false;
   Time down_until_{};
+  std::optional<Epoch> restarted_in_;  // until the successor has started
   unsigned message_loss_ = 0;
   rt::Condition changed_;
   rt::Group supervisor_;
