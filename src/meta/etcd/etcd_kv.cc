@@ -1,5 +1,6 @@
 #include "meta/etcd/etcd_kv.h"
 
+#include <absl/base/internal/sysinfo.h>
 #include <absl/synchronization/mutex.h>
 #include <grpc/support/log.h>
 
@@ -251,7 +252,13 @@ Result<std::unique_ptr<Kv>> connect(const EtcdOptions& options) {
     }
     return reason;
   };
-  const auto credentials = rt::offload([options] { return etcd::Credentials::load(options); });
+  const auto credentials = rt::offload([options] {
+    // The first thread that waits for one of gRPC's mutexes would read these from /sys, and sleep
+    // to measure the frequency.
+    (void)absl::base_internal::NumCPUs();
+    (void)absl::base_internal::NominalCPUFrequency();
+    return etcd::Credentials::load(options);
+  });
   if (!credentials) return refuse(Reason::kNotFound, credentials.message());
   std::vector<etcd::EndpointPtr> endpoints;
   const auto known = [options] {
