@@ -11,10 +11,10 @@ import time
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, Iterator
 
-import guides
 import hosts
 from hosts import MOUNT, Host, Settings, Site
 from rig.host import Failure, wait_for
+from testbed import guides
 
 PASSWORD = "secret"
 FLAG_SETS = [frozenset(flags.split()) for flags in

@@ -5,13 +5,13 @@ import re
 import statistics
 
 import cluster
-import guides
 import nfs_client
 from cluster import ETCD, MOUNT, Cluster, expect
 from hosts import Settings
 from rig import images, storage
 from rig.guest import Guest
 from rig.host import run, say, wait_for
+from testbed import guides
 
 PACKAGES = ("nfs-kernel-server", "nfs-ganesha", "nfs-ganesha-vfs", "iputils-arping", "dbus")
 KERNELS = ("6.1", "recent")

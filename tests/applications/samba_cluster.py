@@ -8,11 +8,11 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-import guides
 import hosts
 from hosts import MOUNT, Host, Settings, Site
 from rig.host import Failure, wait_for
 from smb_client import PASSWORD, USER, Files, Session, SmbError, client_root
+from testbed import guides
 
 SHARE = f"{MOUNT}/files"
 DOCTOR = f"etcfsctl doctor {MOUNT}"

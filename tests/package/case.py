@@ -9,7 +9,7 @@ import unittest
 
 import roots
 import testbed
-from testbed import REPO, node_logs, run
+from testbed import REPO, guides, node_logs, run
 from writer import Writer
 
 DEADLINE_S = 3600
@@ -37,7 +37,7 @@ def debian12_with_package():
 
 
 def guide_step(name):
-    return re.search(rf"<!-- step: {name} -->\n```sh\n(.*?)```", (REPO / "docs/install.md").read_text(), re.S)[1]
+    return guides.step("install", name)
 
 
 class Case(unittest.TestCase):

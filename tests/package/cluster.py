@@ -6,8 +6,9 @@ import shutil
 
 import testbed
 from case import guide_step
-from cluster_site import CA_KEY, CREATE, MOUNT, SiteCase, in_parallel
+from cluster_site import CA_KEY, CREATE, MOUNT, SiteCase
 from testbed import netbed
+from testbed.workers import in_parallel
 
 MEMBER_PID = "systemctl show --value -p MainPID etcfs-etcd"
 CLUSTER_ID = "etcfs-etcdctl member list -w fields | grep ClusterID"

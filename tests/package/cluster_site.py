@@ -1,6 +1,5 @@
 """Fresh hosts with systemd, sshd and the packages, which share one disk and have no route out."""
 
-import concurrent.futures
 import json
 import random
 import re
@@ -15,17 +14,13 @@ from case import DEADLINE_S, options, package
 from cluster_writer import Writer
 from testbed import netbed
 from testbed.systemd_host import ENVIRONMENT, Host
+from testbed.workers import in_parallel
 
 MOUNT = "/mnt/data"
 CA_KEY = "--ca-key /root/ca.pem"
 CREATE = f"create --yes --device /dev/shared {CA_KEY} -o ttl=10,power-saving"
 NAMES = ("a", "b", "c", "d", "e", "w", "admin")
 BASE_PACKAGES = ("systemd", "systemd-sysv", "dbus", "openssh-server", "openssh-client", "sudo", "openssl", "procps")
-
-
-def in_parallel(action, items):
-    with concurrent.futures.ThreadPoolExecutor(len(items)) as pool:
-        return list(pool.map(action, items))
 
 
 class SiteCase(unittest.TestCase):

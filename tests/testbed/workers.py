@@ -16,6 +16,8 @@ import signal
 import sys
 import time
 import traceback
+from concurrent.futures import ThreadPoolExecutor
+from typing import Callable, Collection, TypeVar
 
 from .commands import say
 from .linux_calls import libc
@@ -161,3 +163,13 @@ def together(*bodies, seconds=100):
         for name, body, *args in bodies:
             team.go(name, body, *args)
         team.join()
+
+
+Item = TypeVar("Item")
+Outcome = TypeVar("Outcome")
+
+
+def in_parallel(action: Callable[[Item], Outcome], items: Collection[Item]) -> list[Outcome]:
+    """Runs `action` for each item in a thread of its own."""
+    with ThreadPoolExecutor(len(items)) as pool:
+        return list(pool.map(action, items))
