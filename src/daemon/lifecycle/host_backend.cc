@@ -8,6 +8,7 @@
 #include "daemon/host.h"
 #include "daemon/run_record.h"
 #include "input/advice.h"
+#include "input/members_file.h"
 #include "meta/etcd/etcd_kv.h"
 #include "peer/tls/tls_transport.h"
 #include "rt/worker.h"
@@ -152,7 +153,11 @@ void HostBackend::describe_host(NodeConfig& node) {
   node.membership.host = host_name();
   if (!config_.peer_channel) return;
   peer::TlsOptions tls{.address = config_.peer_address, .ports = config_.peer_ports};
-  for (const std::string& endpoint : config_.endpoints)
+  const auto known = [endpoints = config_.endpoints, path = config_.members_file] {
+    return input::with_known_members(endpoints, path);
+  };
+  for (const std::string& endpoint :
+       config_.members_file.empty() ? config_.endpoints : rt::offload(known))
     if (const auto etcd = input::parse_endpoint(endpoint)) {
       tls.etcd_ports.insert(etcd->port);
       tls.etcd_hosts.insert(etcd->host);
