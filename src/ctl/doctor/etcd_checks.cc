@@ -171,9 +171,7 @@ void check_members(Common common, const std::vector<std::string>& endpoints, Che
   }
 }
 
-// The threshold is that of the alert EtcfsCertificateExpires.
 void check_certificates(const Common& common, Checks& checks) {
-  constexpr std::int64_t kMonthSeconds = 31L * 24 * 3600;
   const auto first = meta::first_expiry({.endpoints = common.endpoints,
                                          .ca_file = common.ca_file,
                                          .cert_file = common.cert_file,
@@ -183,7 +181,7 @@ void check_certificates(const Common& common, Checks& checks) {
   if (!first) return;
   const std::int64_t left = first->time.sec - rt::Runtime().wall_now().sec;
   checks.push_back(verdict(
-      "certificates", left > kMonthSeconds, left > 0 ? kWarning : kError,
+      "certificates", left > meta::kRenewalSeconds, left > 0 ? kWarning : kError,
       fmt::format("{} {} on {}", first->certificate, left > 0 ? "expires" : "has expired",
                   utc(first->time)),
       "Nodes cannot connect to etcd after that. Run 'etcfsctl cluster renew', or replace the files "

@@ -7,6 +7,7 @@
 
 #include <array>
 #include <csignal>
+#include <filesystem>
 
 #include "base/text.h"
 #include "base/write_all.h"
@@ -26,6 +27,11 @@ void end_child(pid_t child) {
 }
 
 }  // namespace
+
+std::string own_program() {
+  std::error_code ignored;
+  return std::filesystem::read_symlink("/proc/self/exe", ignored);
+}
 
 Result<pid_t> spawn(Arguments arguments, int input, int output, int errors) {
   std::vector<char*> words;

@@ -12,6 +12,7 @@ namespace etcfs::ctl {
 
 using Arguments = std::vector<std::string>;  // the first is the program, which is searched in PATH
 
+std::string own_program();  // the path of this etcfsctl
 Result<pid_t> spawn(Arguments arguments, int input, int output, int errors);
 
 // A file in memory, for a child's input or output. Unlike a pipe, it never blocks either side.

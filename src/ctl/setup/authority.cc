@@ -6,6 +6,7 @@
 #include <unistd.h>
 
 #include "input/small_file.h"
+#include "meta/etcd/tls_diagnosis.h"
 #include "peer/tls/tls_identity.h"
 #include "rt/rt.h"
 
@@ -146,12 +147,9 @@ Result<Credentials> Authority::issue(const Host& host, std::uint64_t days) const
 }
 
 Result<std::int64_t> expiry_of(const std::string& certificate) {
-  const Identity found = identity_in(certificate);
-  std::tm calendar{};
-  if (!found.certificate ||
-      ASN1_TIME_to_tm(X509_get0_notAfter(found.certificate.get()), &calendar) != 1)
-    return invalid("the certificate is damaged");
-  return std::int64_t{::timegm(&calendar)};
+  const auto time = meta::etcd::expiry_of(identity_in(certificate).certificate.get());
+  if (!time) return invalid("the certificate is damaged");
+  return time->sec;
 }
 
 }  // namespace etcfs::ctl::setup

@@ -52,6 +52,12 @@ const Host* Description::named(const std::string& name) const {
   return found;
 }
 
+std::vector<Host> Description::active() const {
+  std::vector<Host> found = hosts;
+  std::erase_if(found, [](const Host& host) { return host.stage != Stage::kActive; });
+  return found;
+}
+
 std::vector<Host> Description::staying() const {
   std::vector<Host> found = hosts;
   std::erase_if(found, [](const Host& host) { return host.stage == Stage::kLeaving; });

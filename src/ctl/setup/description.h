@@ -56,9 +56,10 @@ struct Description {
   const Host* find(const std::string& host_id) const;
   Host* find(const std::string& host_id);
   const Host* named(const std::string& name) const;  // of two, the one that is not leaving
-  std::vector<Host> staying() const;                 // all that are not leaving
-  std::vector<Host> disk_hosts() const;              // of those
-  std::size_t member_count() const;                  // of those
+  std::vector<Host> active() const;
+  std::vector<Host> staying() const;     // all that are not leaving
+  std::vector<Host> disk_hosts() const;  // of those
+  std::size_t member_count() const;      // of those
 
   std::string client_url(const Host& host) const;
   std::string peer_url(const Host& host) const;

@@ -64,9 +64,13 @@ constexpr const char* kFormatKey = "etcfs-cluster";  // it sorts before "message
 
 }  // namespace
 
-const Member* Survey::member_at(const std::string& peer_url) const {
+const Member* member_at(const std::vector<Member>& members, const std::string& peer_url) {
   const auto found = std::ranges::find(members, peer_url, &Member::peer_url);
   return found == members.end() ? nullptr : &*found;
+}
+
+const Member* Survey::member_at(const std::string& peer_url) const {
+  return setup::member_at(members, peer_url);
 }
 
 const Node* Survey::node(const std::string& name) const {

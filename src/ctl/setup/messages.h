@@ -44,6 +44,8 @@ struct Member {
   std::vector<std::string> alarms;
 };
 
+const Member* member_at(const std::vector<Member>& members, const std::string& peer_url);
+
 struct Node {
   std::string name, state;
   bool runs = false;  // it has its lease

@@ -48,6 +48,9 @@ struct EtcdOptions {
 // read.
 Result<std::unique_ptr<Kv>> connect(const EtcdOptions& options);
 
+// How long before an expiry the commands warn. The alert EtcfsCertificateExpires has the same limit.
+inline constexpr std::int64_t kRenewalSeconds = 31L * 24 * 3600;
+
 struct CertificateExpiry {
   WallTime time;
   std::string certificate;  // which one, for a message

@@ -258,14 +258,18 @@ Diagnosis diagnose_tls(const std::vector<input::Endpoint>& endpoints, const TlsF
   return diagnosis;
 }
 
+std::optional<WallTime> expiry_of(const X509* certificate) {
+  std::tm calendar{};
+  if (!certificate || ASN1_TIME_to_tm(X509_get0_notAfter(certificate), &calendar) != 1) return {};
+  return WallTime{::timegm(&calendar)};
+}
+
 std::optional<CertificateExpiry> first_expiry(const std::vector<input::Endpoint>& servers,
                                               const TlsFiles& files, Nanos limit) {
   std::optional<CertificateExpiry> first;
   const auto note = [&first](const X509* certificate, std::string name) {
-    std::tm calendar{};
-    if (!certificate || ASN1_TIME_to_tm(X509_get0_notAfter(certificate), &calendar) != 1) return;
-    if (const WallTime time{::timegm(&calendar)}; !first || time < first->time)
-      first = {time, std::move(name)};
+    if (const auto time = expiry_of(certificate); time && (!first || *time < first->time))
+      first = {*time, std::move(name)};
   };
   for (const Certificate& own : certificates_in(files.cert))
     note(own.get(), "the certificate in " + files.cert.path);

@@ -2,6 +2,8 @@
 // diagnosis repeats the handshake with OpenSSL, which names the cause. No password is sent.
 #pragma once
 
+#include <openssl/x509.h>
+
 #include <string>
 #include <vector>
 
@@ -27,6 +29,8 @@ struct Diagnosis {
 // the time to resolve names. Silent endpoints take two seconds of it at most.
 Diagnosis diagnose_tls(const std::vector<input::Endpoint>& endpoints, const TlsFiles& files,
                        Nanos limit);
+
+std::optional<WallTime> expiry_of(const X509* certificate);  // nullopt for a null or damaged one
 
 // Skips the servers that do not reply within their share of `limit`. Blocks the whole thread.
 std::optional<CertificateExpiry> first_expiry(const std::vector<input::Endpoint>& servers,

@@ -175,8 +175,7 @@ Result<bool> rebuild_etcd(Coordinator& c, const std::vector<Host>& resumed) {
 
 // The first mount after a recovery checks the filesystem against the device.
 Result<void> restart_cluster(Coordinator& c) {
-  std::vector<Host> hosts = c.reachable(c.description().staying());
-  std::erase_if(hosts, [](const Host& host) { return host.stage != Stage::kActive; });
+  std::vector<Host> hosts = c.reachable(c.description().active());
   if (c.description().unchecked) {
     std::ranges::stable_partition(
         hosts, [&c](const Host& host) { return host.id == c.description().seed; });

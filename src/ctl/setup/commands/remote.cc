@@ -1,7 +1,6 @@
 #include "ctl/setup/commands/remote.h"
 
 #include <array>
-#include <filesystem>
 
 #include "base/write_all.h"
 #include "ctl/process/programs.h"
@@ -19,9 +18,7 @@ constexpr const char* kAgentCommand =
     R"sh([ "$(id -u)" = 0 ] && exec "$p" cluster agent; exec sudo -n "$p" cluster agent')sh";
 
 Arguments agent_command(const std::string& ssh) {
-  std::error_code ignored;
-  if (ssh.empty())
-    return {std::filesystem::read_symlink("/proc/self/exe", ignored), "cluster", "agent"};
+  if (ssh.empty()) return {own_program(), "cluster", "agent"};
   return {"ssh", "-T", "-oConnectTimeout=10", "-oServerAliveInterval=5", "-oServerAliveCountMax=6",
           "--",  ssh,  kAgentCommand};
 }

@@ -5,12 +5,11 @@
 #include "base/text.h"
 #include "ctl/output.h"
 #include "ctl/setup/commands/commands.h"
+#include "meta/etcd/etcd_kv.h"
 #include "rt/rt.h"
 
 namespace etcfs::ctl::setup {
 namespace {
-
-constexpr std::int64_t kRenewalSeconds = 31L * 24 * 3600;
 
 struct HostReport {
   const Host& host;
@@ -58,7 +57,7 @@ std::vector<std::string> warnings_of(const Coordinator& c, const std::vector<Hos
     if (host.stage != Stage::kActive) continue;
     warn(host.member && !member.healthy, "its etcd member is " + etcd);
     warn(host.disk && node != "alive", "its node is " + node);
-    warn(host.certificates_expire < now + kRenewalSeconds,
+    warn(host.certificates_expire < now + meta::kRenewalSeconds,
          "its certificates need 'etcfsctl cluster renew'");
     for (const std::string& alarm : member.alarms)
       warn(true, "etcd has the alarm " + alarm + "; see docs/runbooks/etcd.md");

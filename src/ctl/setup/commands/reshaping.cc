@@ -229,8 +229,7 @@ Result<void> Reshaping::finish() {
     c_.say("Removing the set-up of " + host.name);
     ETCFS_CHECK(c_.ask(**remote, host.name, c_.request(Step::kUninstall, {})));
   }
-  std::vector<Host> active = c_.reachable(c_.description().staying());
-  std::erase_if(active, [](const Host& host) { return host.stage != Stage::kActive; });
+  const std::vector<Host> active = c_.reachable(c_.description().active());
   if (!c_.description().find(c_.gateway()->facts().installed.host) && !active.empty())
     c_.use_gateway(**c_.reach(active[0]));
   else if (!leavers_.empty() && leavers_.back() == c_.gateway()->facts().installed.host)

@@ -11,12 +11,6 @@
 namespace etcfs::ctl::setup {
 namespace {
 
-std::vector<Host> active_hosts(const Description& description) {
-  std::vector<Host> hosts = description.hosts;
-  std::erase_if(hosts, [](const Host& host) { return host.stage != Stage::kActive; });
-  return hosts;
-}
-
 // Prints why, and returns them.
 std::vector<Host> unreachable_among(Coordinator& c, std::vector<Host> hosts) {
   std::erase_if(hosts, [&c](const Host& host) {
@@ -31,7 +25,7 @@ std::vector<Host> unreachable_among(Coordinator& c, std::vector<Host> hosts) {
 Result<void> replace_authority(Coordinator& c) {
   const Options& options = c.options();
   const std::vector<Host> hosts = c.description().hosts;
-  if (hosts != active_hosts(c.description()) || !unreachable_among(c, hosts).empty())
+  if (hosts != c.description().active() || !unreachable_among(c, hosts).empty())
     return invalid("a new CA needs all hosts, and none that is joining or leaving");
   ETCFS_TRY(const Authority authority, Authority::load_or_generate(options.ca_key));
   c.say("All hosts will unmount, etcd will restart with the CA in " + options.ca_key +
@@ -51,7 +45,7 @@ Result<void> replace_authority(Coordinator& c) {
 
 // The leader comes last, so that the leadership moves only once.
 Result<void> on_each_member(Coordinator& c, std::string_view title, Step step) {
-  std::vector<Host> members = hosts_with(active_hosts(c.description()), &Host::member);
+  std::vector<Host> members = hosts_with(c.description().active(), &Host::member);
   const std::vector<Host> missed = unreachable_among(c, members);
   std::ranges::stable_partition(members, [&c](const Host& host) {
     const Member* const member = c.survey().member_at(c.description().peer_url(host));
@@ -77,7 +71,7 @@ Result<void> renew_certificates(Coordinator& c) {
   if (c.options().new_ca) return replace_authority(c);
   ETCFS_TRY(const Authority authority, load_authority(c.options(), c.gateway()->facts().ca));
   const CredentialsOf credentials_of = issued_by(authority, c.options());
-  const std::vector<Host> hosts = active_hosts(c.description());
+  const std::vector<Host> hosts = c.description().active();
   const std::vector<Host> missed = unreachable_among(c, hosts);
   const bool by_file = !missed.empty() && !c.options().write_directory.empty();
   ETCFS_CHECK(install_hosts(c, c.reachable(hosts), credentials_of));
@@ -91,7 +85,7 @@ Result<void> renew_certificates(Coordinator& c) {
 Result<void> upgrade_members(Coordinator& c) {
   ETCFS_CHECK(c.open_with_quorum());
   const std::uint64_t quota = c.options().quota_bytes;
-  for (const Host& host : hosts_with(active_hosts(c.description()), &Host::member)) {
+  for (const Host& host : hosts_with(c.description().active(), &Host::member)) {
     const Member* const member = c.survey().member_at(c.description().peer_url(host));
     if (!member || !member->healthy)
       return invalid("the etcd member on " + host.name + " is not healthy");

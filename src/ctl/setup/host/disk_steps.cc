@@ -28,11 +28,6 @@ Result<std::string> uuid_on_disk(const std::string& device) {
   return super ? uuid_text(super->uuid) : "";
 }
 
-std::string own_program() {
-  std::error_code ignored;
-  return std::filesystem::read_symlink("/proc/self/exe", ignored);
-}
-
 // Returns whether the disk can fence. Each pair of hosts meets under a name of its own.
 Result<bool> qualify_disk(const StepContext& c, std::size_t pair) {
   const Description& d = c.description();

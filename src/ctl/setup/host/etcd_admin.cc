@@ -77,6 +77,8 @@ Result<std::string> EtcdAdmin::call(Arguments arguments, const std::string& endp
   if (cause.ends_with("permission denied"))
     return Err(Reason::kAccess,
                "the cluster has removed this host; run 'etcfsctl cluster leave' on it");
+  if (cause.find("database space exceeded") != std::string::npos)
+    return Err(Reason::kMetadataFull, "etcd: " + cause);
   if (cause.ends_with("context deadline exceeded"))
     cause = done.errors.find("certificate") != std::string::npos
                 ? "a certificate is refused; see 'etcfsctl doctor'"

@@ -16,6 +16,7 @@ class EtcdAdmin {
       : programs_(programs), installation_(installation) {}
 
   // Without an endpoint it uses all members. kAccess: etcd does not know this host's user.
+  // kMetadataFull: it has reached its quota.
   Result<std::string> call(Arguments arguments, const std::string& endpoint = {}, Nanos limit = 3s,
                            std::string_view input = {}) const;
   Common connection() const;  // for run_session()

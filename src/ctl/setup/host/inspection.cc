@@ -138,6 +138,11 @@ Result<void> with_filesystem(const StepContext& c,
   return Err(Reason::kIo, said.substr(said.find(' ') + 1));
 }
 
+std::uint64_t free_bytes_for_etcd() {
+  struct statvfs space {};
+  return ::statvfs("/var/lib/etcfs-etcd", &space) == 0 ? space.f_bavail * space.f_frsize : 0;
+}
+
 Result<void> identify_host(const StepContext& c) {
   Facts& facts = c.reply.facts;
   facts.installed = c.installation.state();
@@ -148,8 +153,7 @@ Result<void> identify_host(const StepContext& c) {
     facts.ssh_address = word_of(connection, 2);
   facts.memory_bytes = static_cast<std::uint64_t>(::sysconf(_SC_PHYS_PAGES)) *
                        static_cast<std::uint64_t>(::sysconf(_SC_PAGESIZE));
-  if (struct statvfs space{}; ::statvfs("/var/lib/etcfs-etcd", &space) == 0)
-    facts.free_bytes = space.f_bavail * space.f_frsize;
+  facts.free_bytes = free_bytes_for_etcd();
   if (file_exists(kEtcdPrograms + "etcd")) {
     ETCFS_TRY(const std::string text, c.programs.run({kEtcdPrograms + "etcd", "--version"}, 60s));
     facts.etcd_version = word_of(text, 2);

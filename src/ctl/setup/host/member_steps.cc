@@ -86,8 +86,8 @@ Result<std::string> add_as_learner(const StepContext& c, const Host& own) {
   std::vector<Member> members;
   ETCFS_CHECK(c.patiently([&]() -> Result<void> {
     ETCFS_TRY(members, c.etcd.list_members());
-    const auto listed = std::ranges::find(members, url, &Member::peer_url);
-    if (listed != members.end()) return listed->learner ? Result<void>() : lost_data(own);
+    const Member* const listed = member_at(members, url);
+    if (listed) return listed->learner ? Result<void>() : lost_data(own);
     ETCFS_CHECK(c.etcd.call({"member", "add", own.name, "--learner", "--peer-urls=" + url}));
     return Err(Reason::kRetry, "etcd does not list the new member");
   }));
@@ -100,8 +100,8 @@ Result<std::string> add_as_learner(const StepContext& c, const Host& own) {
 // Only the leader accepts a promotion while authentication is enabled.
 Result<void> promote(const StepContext& c, const Host& own) {
   ETCFS_TRY(const std::vector<Member> members, c.etcd.list_members());
-  const auto listed = std::ranges::find(members, c.description().peer_url(own), &Member::peer_url);
-  if (listed == members.end()) return lost_data(own);
+  const Member* const listed = member_at(members, c.description().peer_url(own));
+  if (!listed) return lost_data(own);
   if (!listed->learner) return {};
   Result<std::string> promoted = Reason::kUnavailable;
   for (Member other : members) {
@@ -131,15 +131,12 @@ Result<void> publish_description(const StepContext& c, const Host& own) {
   return c.etcd.store(local);
 }
 
-bool is_full(const Err& failure) {
-  return failure.message().find("database space exceeded") != std::string::npos;
-}
-
 // Hosts that act on their own exclude each other with a key, whose lease outlasts the work. A full
 // etcd stores no key, and then only a user's command gets here.
 Result<void> take_turn(const StepContext& c, const Host& own) {
   const auto lease = c.etcd.call({"--write-out=simple", "lease", "grant", "1800"});
-  if (!lease && c.request.step != Step::kMaintain && is_full(lease.failure())) return {};
+  if (!lease && c.request.step != Step::kMaintain && lease.error() == Reason::kMetadataFull)
+    return {};
   if (!lease) return lease.failure();
   const std::string id = lease->substr(lease->find(' ') + 1, 16);
   ETCFS_TRY(const std::string reply,
@@ -157,7 +154,7 @@ Result<void> end_turn(const StepContext& c, const Host& own) {
   const auto ended =
       c.etcd.call({"txn"}, {}, 10s,
                   fmt::format("value(\"{0}\") = \"{1}\"\n\ndel {0}\n\n\n", kTurnKey, own.user()));
-  return ended || is_full(ended.failure()) ? Result<void>() : ended.failure();
+  return ended || ended.error() == Reason::kMetadataFull ? Result<void>() : ended.failure();
 }
 
 // Runs `work`, which makes the member unavailable, while all others are healthy.
@@ -250,8 +247,7 @@ Result<void> defragment_member(const StepContext& c) {
   ETCFS_TRY(const Host own, c.installation.host());
   Member before{.client_url = c.description().client_url(own)}, after = before;
   c.etcd.examine(before);
-  ETCFS_CHECK(identify_host(c));
-  if (c.reply.facts.free_bytes < before.used_bytes / 4 * 5)
+  if (free_bytes_for_etcd() < before.used_bytes / 4 * 5)
     return invalid("/var/lib/etcfs-etcd has no room for a copy of the database");
   ETCFS_CHECK(interrupt_member(c, own, [&]() -> Result<void> {
     ETCFS_CHECK(c.etcd.call({"defrag"}, before.client_url, kCopyLimit));

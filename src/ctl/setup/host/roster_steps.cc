@@ -17,8 +17,8 @@ constexpr Nanos kLingerTime = 20s;
 Result<void> remove_member(const StepContext& c, const Host& host) {
   const std::string url = c.description().peer_url(host);
   ETCFS_TRY(const std::vector<Member> members, c.etcd.examine_members());
-  const auto listed = std::ranges::find(members, url, &Member::peer_url);
-  if (listed == members.end()) return {};
+  const Member* const listed = member_at(members, url);
+  if (!listed) return {};
   ETCFS_CHECK(may_remove(members, url).context("cannot remove " + host.name));
   c.etcd.take_leadership_from(members, url);
   const auto other = std::ranges::find_if(
@@ -129,8 +129,8 @@ Result<void> maintain_host(const StepContext& c) {
   if (!own.member || own.stage != Stage::kActive) return {};
   ETCFS_TRY(const std::vector<Member> members, c.etcd.examine_members());
   const std::string url = c.description().peer_url(own);
-  const auto listed = std::ranges::find(members, url, &Member::peer_url);
-  if (listed == members.end() || listed->learner) {
+  const Member* const listed = member_at(members, url);
+  if (!listed || listed->learner) {
     c.reply.notes.emplace_back("it becomes a member of etcd");
     ETCFS_CHECK(start_member(c));
     return join_etcd(c);

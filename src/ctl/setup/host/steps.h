@@ -20,6 +20,7 @@ struct StepContext {
 };
 
 // inspection.cc; these change nothing.
+std::uint64_t free_bytes_for_etcd();
 Result<void> identify_host(const StepContext& c);
 Result<void> check_host(const StepContext& c);
 Result<void> survey_cluster(const StepContext& c);
