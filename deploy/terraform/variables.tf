@@ -45,13 +45,13 @@ variable "package" {
 }
 
 variable "etcd_archive" {
-  description = "Local path and checksum of an etcd release (etcd-VERSION-linux-amd64.tar.gz). The default is Debian's etcd, which is only fit for a trial."
+  description = "Local path and checksum of the package etcfs-etcd (.deb), or of an etcd release (etcd-VERSION-linux-amd64.tar.gz). The default is Debian's etcd, which is only fit for a trial."
   type        = object({ path = string, sha256 = string })
   default     = null
 
   validation {
-    condition     = var.etcd_archive == null || try(endswith(var.etcd_archive.path, ".tar.gz") && fileexists(var.etcd_archive.path), false)
-    error_message = "etcd_archive.path must be an existing .tar.gz file."
+    condition     = var.etcd_archive == null || try(length(regexall("\\.(deb|tar\\.gz)$", var.etcd_archive.path)) > 0 && fileexists(var.etcd_archive.path), false)
+    error_message = "etcd_archive.path must be an existing .deb or .tar.gz file."
   }
 
   validation {

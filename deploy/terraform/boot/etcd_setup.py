@@ -35,6 +35,15 @@ WantedBy=multi-user.target
 """
 
 
+def unpack(archive: Path, directory: Path) -> None:
+    """Takes only the program of the package etcfs-etcd, whose unit is for `etcfsctl cluster`."""
+    if instance.attempt("dpkg-deb", "--info", archive).returncode != 0:
+        run("tar", "-xzf", archive, "--strip-components=1", "--no-same-owner", "-C", directory)
+        return
+    run("dpkg-deb", "--extract", archive, directory)
+    run("ln", "-sf", "usr/libexec/etcfs-etcd/etcd", directory / "etcd")
+
+
 class Member:
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
@@ -78,8 +87,8 @@ class Member:
         directory = Path("/opt/etcd", software["sha256"][:16])
         if instance.recorded("etcd-archive") != software["sha256"]:
             directory.mkdir(parents=True, exist_ok=True)
-            with instance.download(software, "etcd.tar.gz") as archive:
-                run("tar", "-xzf", archive, "--strip-components=1", "--no-same-owner", "-C", directory)
+            with instance.download(software, "etcd-archive") as archive:
+                unpack(archive, directory)
             run(directory / "etcd", "--version")
             instance.record("etcd-archive", software["sha256"])
         return directory / "etcd"

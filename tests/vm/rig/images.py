@@ -2,11 +2,12 @@
 
 import re
 import shutil
+import tempfile
 from pathlib import Path
 from typing import Sequence
 
 from . import debian
-from .host import GUEST_FILES, cached, digest, run
+from .host import GUEST_FILES, TOP, cached, digest, run
 
 BOOT_MODULES = ("virtio_pci", "virtio_blk", "virtio_net", "virtio_rng", "virtio_console", "ext4")
 
@@ -74,3 +75,13 @@ def root_image(debs: Sequence[Path] = (), packages: Sequence[str] = (), scripts:
         shutil.rmtree(work)
 
     return cached("image", (tree, [digest(file) for file in (*files, *programs)]), build) / "root.img"
+
+
+def etcd_package() -> Path:
+    def build(entry: Path) -> None:
+        with tempfile.TemporaryDirectory() as output:
+            run(TOP / "packaging/make-etcd-packages", output, "amd64", "x86_64", "0", "nobody <nobody@localhost>")
+            run("cp", next(Path(output).glob("*.deb")), entry / "etcfs-etcd.deb")
+
+    inputs = [digest(file) for file in (TOP / "packaging/make-etcd-packages", *(TOP / "packaging/etcd").iterdir())]
+    return cached("etcd-package", inputs, build) / "etcfs-etcd.deb"

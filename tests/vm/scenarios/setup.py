@@ -2,18 +2,17 @@
 
 import json
 import os
-import re
-import tempfile
-from pathlib import Path
 
 from cluster import MOUNT, System, expect, expect_refusal
 from rig import images
-from rig.host import TOP, cached, digest, run, wait_for
+from rig.host import wait_for
 from rig.storage import DISK_SIZE
+from testbed import guides
+from testbed.workers import in_parallel
 
 from . import ops
 from .common import block, write_synced
-from .terraform import TUNE_ETCD, in_parallel
+from .terraform import TUNE_ETCD
 
 PACKAGES = ("openssh-server", "openssh-client", "cryptsetup")
 CRYPT = "/dev/mapper/shared"
@@ -23,14 +22,7 @@ SSH = "mkdir -p /root/.ssh; printf 'BatchMode yes\\nStrictHostKeyChecking accept
 
 
 def system(deb):
-    def build(entry):
-        with tempfile.TemporaryDirectory() as output:
-            run(TOP / "packaging/make-etcd-packages", output, "amd64", "x86_64", "0", "nobody <nobody@localhost>")
-            run("cp", next(Path(output).glob("*.deb")), entry / "etcfs-etcd.deb")
-
-    inputs = [digest(file) for file in (TOP / "packaging/make-etcd-packages", *(TOP / "packaging/etcd").iterdir())]
-    etcd = cached("etcd-package", inputs, build) / "etcfs-etcd.deb"
-    return System(images.root_image([deb, etcd], PACKAGES), on_all_nodes=True)
+    return System(images.root_image([deb, images.etcd_package()], PACKAGES), on_all_nodes=True)
 
 
 def create(cluster):
@@ -60,8 +52,7 @@ def create(cluster):
 
 
 def guide_step(cluster, name):
-    page = (TOP / "docs/encryption.md").read_text()
-    return f"DISK={cluster.disk.path}\n" + re.search(rf"<!-- step: {name} -->\n```sh\n(.*?)```", page, re.S)[1]
+    return f"DISK={cluster.disk.path}\n" + guides.step("encryption", name)
 
 
 def luks(cluster):

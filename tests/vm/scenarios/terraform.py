@@ -7,11 +7,12 @@ import contextlib
 import json
 import os
 import shutil
-from concurrent.futures import ThreadPoolExecutor
 
 from cluster import expect, expect_refusal
+from rig import images
 from rig.cloud import VOLUME_SIZE, Cloud, make_mirror
 from rig.host import TOP, digest, run, say, wait_for
+from testbed.workers import in_parallel
 
 from . import ops
 from .common import block, error_of, write_synced
@@ -39,11 +40,6 @@ def prepare(deb, output):
     run("tar", "-czf", directory / "etcd.tar.gz", "-C", directory / "mirror/etcd-server/usr", "bin")
     say("applying the Terraform module to a mock of AWS")
     run(TOP / "dev", "suite", "terraform", "--export", directory)
-
-
-def in_parallel(action, guests):
-    with ThreadPoolExecutor() as pool:
-        list(pool.map(action, guests))
 
 
 class Deployment:
@@ -106,6 +102,10 @@ def first_boot(cluster, site):
     """The volumes attach late, and the shared one to both nodes at once."""
     with site.settings("etcd/etcd2.json") as settings:
         settings["software"] = None  # One member installs Debian's package instead of the archive.
+    with site.settings("etcd/etcd1.json") as settings:  # Another one gets the package etcfs-etcd.
+        package = shutil.copy(images.etcd_package(), site.cloud.objects / "etcd/package")
+        settings["software"] = {"url": settings["software"]["url"].removesuffix("software") + "package",
+                                "sha256": digest(package)}
     in_parallel(site.launch, site.members)
     for node in site.nodes:
         expect(error_of(node.put, f"{site.mountpoint}/early", b""), "EPERM", "a write before the mount")
