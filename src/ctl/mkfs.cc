@@ -15,6 +15,7 @@
 #include "cluster/fencing/host_records.h"
 #include "ctl/commands.h"
 #include "ctl/mkfs_device.h"
+#include "ctl/process/users.h"
 #include "ctl/mkfs_etcd.h"
 #include "ctl/output.h"
 #include "input/advice.h"

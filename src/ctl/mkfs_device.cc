@@ -117,37 +117,6 @@ Result<std::string> find_mount(const std::string& path) {
   return std::string();
 }
 
-std::string users_of(const std::string& path) {
-  struct stat device {};
-  if (::stat(path.c_str(), &device) != 0) return {};
-  // The cached attributes suffice, and a mount that hangs must not be asked.
-  const auto is_device = [&device](const std::filesystem::path& descriptor) {
-    struct statx file {};
-    if (::statx(AT_FDCWD, descriptor.c_str(), AT_STATX_DONT_SYNC, STATX_TYPE | STATX_INO, &file))
-      return false;
-    if (S_ISBLK(device.st_mode))
-      return S_ISBLK(file.stx_mode) &&
-             makedev(file.stx_rdev_major, file.stx_rdev_minor) == device.st_rdev;
-    return makedev(file.stx_dev_major, file.stx_dev_minor) == device.st_dev &&
-           file.stx_ino == device.st_ino;
-  };
-  std::string users;
-  std::error_code error;
-  for (std::filesystem::directory_iterator process("/proc", error), end; process != end;
-       process.increment(error)) {
-    const std::string pid = process->path().filename();
-    if (pid.find_first_not_of("0123456789") != pid.npos || pid == std::to_string(::getpid()))
-      continue;
-    std::filesystem::directory_iterator file(process->path() / "fd", error);
-    while (file != end && !is_device(file->path())) file.increment(error);
-    if (file == end) continue;
-    std::string name;
-    std::getline(std::ifstream(process->path() / "comm"), name);
-    users += fmt::format("{}{}, pid {}", users.empty() ? " (" : "; ", name, pid);
-  }
-  return users.empty() ? users : users + ')';
-}
-
 Result<Signature> find_signature(const std::string& path, bool over_etcfs) {
   ETCFS_CHECK(stat_device(path));
   File file(::open(path.c_str(), O_RDONLY | O_CLOEXEC));

@@ -17,10 +17,6 @@ Result<std::uint64_t> device_bytes(const std::string& path);
 // Empty: nowhere. An error when it cannot be told.
 Result<std::string> find_mount(const std::string& path);
 
-// The other processes of this host that have the device open, for a message: " (etcfs, pid 71)".
-// Empty if none is visible.
-std::string users_of(const std::string& path);
-
 // What libblkid finds on the device ("ext4 filesystem", "gpt partition table"), or an EtcFS
 // identity; empty: nothing. An error when the device cannot be read. `over_etcfs` also looks for a
 // partition table or RAID superblock beside an EtcFS identity, which those leave in place.

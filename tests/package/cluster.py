@@ -52,12 +52,13 @@ class Life(SiteCase):
         self.assertEqual([host.run(MEMBER_PID) for host in (a, b, c)], members)
 
         c.power_off()
+        self.refused(a, "status", "c: boot it.* run 'etcfsctl cluster replace c NEW_HOST'")
         self.refused(a, "remove --yes --allow-two-hosts b", "lose its quorum")
         self.refused(a, "defrag", "member on c is not healthy")
         self.assertGreaterEqual(len(self.kill_at_each_step(a, f"replace --yes {CA_KEY} c d")), 8)
         writer.add(d)
         writer.await_progress(a, b, d)
-        testbed.wait_for("the fence of c", lambda: "etcfsctl fenced /mnt/data c" in str(self.status(a)["warnings"]), 60)
+        testbed.wait_for("the fence of c", lambda: "etcfsctl fenced c /mnt/data" in str(self.status(a)["warnings"]), 60)
 
         c.power_on(wait=False)
         testbed.wait_for("the refusal of c's mount", lambda: "denied" in c.run("journalctl -u etcfs@data"), 90)
@@ -83,7 +84,8 @@ class Life(SiteCase):
 
     def expect_healthy_but_for_certificates(self, host):
         self.assertEqual(self.status(host)["warnings"],
-                         [f"{name}: its certificates need 'etcfsctl cluster renew'" for name in "abc"])
+                         [f"{name}: its certificates expire within a month; run 'etcfsctl cluster renew --ca-key FILE'"
+                          for name in "abc"])
         self.assertEqual(list(self.doctor(host)), ["certificates"])
 
 
@@ -113,8 +115,11 @@ class Shapes(SiteCase):
         self.cluster(admin, f"add --via a --yes {CA_KEY} d")
         self.expect_healthy(a, "abc", "abcd")
         writer.add(d)
-        self.cluster(a, "remove --yes a")
-        self.cluster(b, "remove --yes a")
+        a.run(f"systemd-run --service-type exec --working-directory {MOUNT} sleep 600")
+        self.refused(b, "remove --yes a", rf"a: programs use {MOUNT} \(sleep, pid \d+\); stop")
+        self.refused(b, f"renew {CA_KEY}", "this machine has no /root/ca.pem")
+        self.assertIn("b takes over the daily metadata backup", self.cluster(a, "remove --yes --force a"))
+        self.assertIn("a has been removed already", self.cluster(b, "remove --yes a"))
         self.refused(b, "remove --yes x", "no host 'x'")
         self.expect_healthy(d, "bcd", "bcd")
         b.run("systemctl is-enabled etcfs-backup@mnt-data.timer")
@@ -165,6 +170,7 @@ class Shapes(SiteCase):
         self.refused(a, f"{CREATE} a b c --mountpoint /etc", "not an empty directory")
         self.refused(a, f"{CREATE.replace('ttl=10', 'ttl=soon')} a b c", "'soon' is not a duration")
         self.refused(a, f"{CREATE.replace('--yes', '')} a b c", "nothing was done")
+        self.refused(a, f"{CREATE.replace('/root/', f'{MOUNT}/')} a b c", "would hide that file")
         self.refused(a, "status", "was not set up")
         b.run(f"systemd-run --unit other /usr/sbin/sshd -D -o ListenAddress={self.addresses['b']}:24399")
         netbed.cut(self.bed, "c", [self.addresses["b"]])

@@ -10,6 +10,7 @@
 #include "ctl/backup/records.h"
 #include "ctl/backup/restore.h"
 #include "ctl/mkfs_device.h"
+#include "ctl/process/users.h"
 #include "ctl/target.h"
 #include "ctl/verb.h"
 #include "ctl/volumes/common.h"

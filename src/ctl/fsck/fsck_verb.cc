@@ -15,6 +15,7 @@
 #include "ctl/inspect/paths.h"
 #include "ctl/mkfs_device.h"
 #include "ctl/mkfs_etcd.h"
+#include "ctl/process/users.h"
 #include "ctl/target.h"
 #include "ctl/verb.h"
 #include "input/values.h"

@@ -5,6 +5,7 @@
 #include "block/reservations/operations.h"
 #include "ctl/mkfs_device.h"
 #include "ctl/output.h"
+#include "ctl/process/users.h"
 #include "ctl/qualify/trial_keys.h"
 #include "rt/rt.h"
 

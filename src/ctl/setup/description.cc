@@ -70,6 +70,11 @@ std::vector<Host> Description::disk_hosts() const {
   return found;
 }
 
+std::string Description::backup_host() const {
+  const std::vector<Host> candidates = disk_hosts();
+  return candidates.empty() ? "" : candidates[0].name;
+}
+
 std::size_t Description::member_count() const {
   return static_cast<std::size_t>(std::ranges::count(staying(), true, &Host::member));
 }

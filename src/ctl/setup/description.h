@@ -59,7 +59,8 @@ struct Description {
   std::vector<Host> active() const;
   std::vector<Host> staying() const;     // all that are not leaving
   std::vector<Host> disk_hosts() const;  // of those
-  std::size_t member_count() const;      // of those
+  std::string backup_host() const;       // the name of the first of those
+  std::size_t member_count() const;      // of those that stay
 
   std::string client_url(const Host& host) const;
   std::string peer_url(const Host& host) const;

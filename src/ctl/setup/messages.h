@@ -79,6 +79,7 @@ enum class Step {
   kMount,
   kActivate,
   kSync,
+  kCheckUnused,
   kUnmount,
   kExpel,
   kUninstall,

@@ -90,8 +90,8 @@ Result<void> assign_members(Description& description, bool allow_two,
   if (hosts == 2 && !allow_two)
     return invalid(
         "two hosts alone cannot keep a majority of etcd's members, so the failure of either one "
-        "stops the other. Use a third host or a small --witness without the disk, or insist with "
-        "--allow-two-hosts");
+        "stops the other. Have a third host or a small witness without the disk, use 'etcfsctl "
+        "cluster replace' for a host that has failed, or insist with --allow-two-hosts");
   for (Host& host : description.hosts) host.member = host.member || !host.disk;
   if (description.member_count() > description.members_wanted)
     return invalid(fmt::format(

@@ -32,6 +32,11 @@ Result<Description> wanted_description(const Options& options) {
   ETCFS_TRY(wanted.hosts, parse_hosts(options));
   ETCFS_CHECK(assign_members(wanted, options.allow_two));
   ETCFS_CHECK(wanted.validate_filesystem());
+  std::error_code ignored;
+  if (std::filesystem::weakly_canonical(std::filesystem::absolute(options.ca_key, ignored), ignored)
+          .string()
+          .starts_with(wanted.mountpoint + '/'))
+    return invalid("--ca-key: the mount at " + wanted.mountpoint + " would hide that file");
   return wanted;
 }
 
@@ -132,8 +137,7 @@ void show_cluster(const Coordinator& c) {
   c.say("The fence agent is " + (d.fence_agent == kChosenFenceAgent
                                      ? "pr if the disk has persistent reservations, and else none."
                                      : d.fence_agent + '.'));
-  if (const std::vector<Host> nodes = d.disk_hosts(); !nodes.empty())
-    c.say(nodes[0].name + " backs up the metadata daily, into /var/lib/etcfs-backup.");
+  c.say(d.backup_host() + " backs up the metadata daily, into /var/lib/etcfs-backup.");
   if (d.disk_hosts().size() == 1 && !d.formatted)
     c.say("warning: one host cannot test whether the disk can be shared");
 }

@@ -118,6 +118,10 @@ void show_hosts(const Coordinator& c, const std::vector<Host>& hosts) {
 }
 
 Result<Authority> load_authority(const Options& options, const std::string& certificate) {
+  if (::access(options.ca_key.c_str(), F_OK) != 0 && errno == ENOENT)
+    return invalid("--ca-key: this machine has no " + options.ca_key +
+                   ". The cluster needs the file that 'create' has written: run the command where "
+                   "it is. If it is lost, see 'etcfsctl cluster renew --new-ca'");
   ETCFS_TRY(Authority authority, Authority::load(options.ca_key));
   if (authority.certificate() == certificate) return authority;
   return invalid("--ca-key: " + options.ca_key + " is not the CA of this cluster");

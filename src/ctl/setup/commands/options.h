@@ -14,7 +14,7 @@ struct Options {
   std::uint64_t quota_bytes = 0, members = 0;  // 0: not given
   std::uint64_t port = kDefaultPort, days = 730;
   Nanos wait = 300s;
-  bool json = false, yes = false, dry_run = false, new_ca = false;
+  bool json = false, yes = false, dry_run = false, new_ca = false, force = false;
   bool allow_data = false, allow_two = false, allow_pause = false;
 };
 

@@ -200,6 +200,9 @@ Result<void> recover_cluster(Coordinator& c) {
   ETCFS_CHECK(c.options().dry_run ? c.take_survey() : restart_members(c, resumed));
   if (c.survey().no_quorum.empty()) {
     c.say("etcd has a quorum.");
+    if (!c.options().operands.empty())
+      c.say(
+          "No host is removed. For one that is lost, use 'etcfsctl cluster replace' or 'remove'.");
     if (c.options().dry_run) return {};
   } else {
     ETCFS_TRY(const bool rebuilt, rebuild_etcd(c, resumed));

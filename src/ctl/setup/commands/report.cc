@@ -55,19 +55,30 @@ std::vector<std::string> warnings_of(const Coordinator& c, const std::vector<Hos
     warn(host.stage != Stage::kActive,
          fmt::format("it is {}; finish or repeat that command", name_of(host.stage)));
     if (host.stage != Stage::kActive) continue;
-    warn(host.member && !member.healthy, "its etcd member is " + etcd);
-    warn(host.disk && node != "alive", "its node is " + node);
+    const bool unmounted = host.disk && node != "alive";
+    warn(host.member && !member.healthy,
+         "its etcd member is " + etcd + ", so etcd bears one failure less");
+    warn(unmounted, "it has no working mount (" + node + ')');
+    warn(unmounted && host.name == d.backup_host(), "it makes no metadata backups meanwhile");
+    warn(unmounted || (host.member && !member.healthy),
+         "boot it, or run 'etcfsctl cluster recover' to start its units. If it is gone for good, "
+         "run 'etcfsctl cluster replace " +
+             host.name + " NEW_HOST'");
     warn(host.certificates_expire < now + meta::kRenewalSeconds,
-         "its certificates need 'etcfsctl cluster renew'");
+         "its certificates expire within a month; run 'etcfsctl cluster renew --ca-key FILE'");
     for (const std::string& alarm : member.alarms)
       warn(true, "etcd has the alarm " + alarm + "; see docs/runbooks/etcd.md");
   }
   for (const Node& node : c.survey().nodes)
     if (node.dead_bytes > 0)
       warnings.push_back(fmt::format(
-          "{0}: {1} cannot be used. Once the host that died is off or detached from the disk, run "
-          "'etcfsctl fenced {2} {3}{0}'",
-          node.name, human_bytes(node.dead_bytes), d.mountpoint, node.runs ? "--earlier " : ""));
+          "{0}: {1} cannot be used, because the host that failed may still write there. {3} off or "
+          "detached from the disk, run 'etcfsctl fenced {4}{0} {2}'",
+          node.name, human_bytes(node.dead_bytes), d.mountpoint,
+          node.runs ? "If that is the host which runs now, the space returns by itself shortly. If "
+                      "it is another one, and is"
+                    : "Once it is",
+          node.runs ? "--earlier " : ""));
   return warnings;
 }
 
@@ -80,6 +91,7 @@ std::string as_json(const Coordinator& c, const std::vector<HostReport>& hosts,
   };
   json.begin_object().field("fs", d.fs).field("device", d.device).field("mountpoint", d.mountpoint);
   json.field("fence_agent", d.fence_agent).field("quota_bytes", d.quota_bytes);
+  json.field("backup_host", d.backup_host());
   json.field("quorum", c.survey().no_quorum.empty()).begin_array("hosts");
   for (const auto& [host, member, etcd, node] : hosts) {
     json.begin_object().field("name", host.name).field("address", host.address);
@@ -107,9 +119,9 @@ std::string as_text(const Description& d, const std::vector<HostReport>& hosts,
                host.certificates_expire != 0
                    ? "until " + utc({host.certificates_expire}).substr(0, 10)
                    : "-"});
-  std::string text =
-      fmt::format("'{}' on {} at {}; fence agent {}; etcd's quota {}\n{}", d.fs, d.device,
-                  d.mountpoint, d.fence_agent, human_bytes(d.quota_bytes), table.text());
+  std::string text = fmt::format(
+      "'{}' on {} at {}; fence agent {}; etcd's quota {}; backups on {}\n{}", d.fs, d.device,
+      d.mountpoint, d.fence_agent, human_bytes(d.quota_bytes), d.backup_host(), table.text());
   if (d.member_count() < 3)
     text += "note: with fewer than three members, etcd stops when one of them fails\n";
   if (d.fence_agent == "none")

@@ -130,7 +130,8 @@ bool Reshaping::goes_first(const Host& leaver) const {
 // The lease of a host that has just died lasts a few seconds more.
 Result<void> Reshaping::require_stopped(const Host& leaver) {
   const auto remote = c_.reach(leaver);
-  if (remote || !leaver.disk) return {};
+  if (!leaver.disk || (remote && c_.options().force)) return {};
+  if (remote) return c_.run({}, Step::kCheckUnused, {leaver});
   for (const Time end = rt::now() + kLeaseEndTime; c_.survey().no_quorum.empty();) {
     const Node* const node = c_.survey().node(leaver.name);
     if (!node || !node->runs) return {};
@@ -188,8 +189,16 @@ void Reshaping::show() {
     if (!remote && host.disk)
       c_.say("  It may still write to the disk, so this command does not confirm its fence.");
   }
+  for (const Host& host : removed_) c_.say(host.name + " has been removed already.");
   c_.say("The cluster will consist of:");
   show_hosts(c_, planned_.staying());
+  if (const std::vector<Host> unhealthy = unhealthy_members(); !unhealthy.empty())
+    c_.say("warning: the etcd member on " + names_of(unhealthy) +
+           " is not healthy, and stays; see 'etcfsctl cluster replace'");
+  if (!leavers_.empty() && planned_.member_count() < 3)
+    c_.say("warning: etcd will then stop when one member fails");
+  if (const std::string host = planned_.backup_host(); host != c_.description().backup_host())
+    c_.say(host + " takes over the daily metadata backup.");
 }
 
 Result<void> Reshaping::retire(const Host& host) {

@@ -128,7 +128,9 @@ Result<void> leave_on_this_host(Coordinator& c) {
     c.say("This host belongs to no cluster.");
     return {};
   }
-  c.say("This host will stop its mount and its etcd member, and delete their settings and keys.");
+  c.say(
+      "Unless the cluster needs it, this host will stop its mount and its etcd member, and delete "
+      "their settings and keys.");
   ETCFS_CHECK(c.confirm());
   return on_this_host(c, Step::kLeave);
 }

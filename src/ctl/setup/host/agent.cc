@@ -52,6 +52,7 @@ class Agent {
     const StepContext c{programs_, installation_, etcd_, request, reply};
     if (request.step == Step::kIdentify) return identify_host(c);
     if (request.step == Step::kCheck) return check_host(c);
+    if (request.step == Step::kCheckUnused) return check_mount_unused(c);
     if (request.step == Step::kSurvey) return survey_cluster(c);
     if (request.step == Step::kLinger) return linger_at_shutdown(c);
     if (lock_.get() < 0) return invalid("this step needs the host's lock");

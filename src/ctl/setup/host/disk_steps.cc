@@ -10,6 +10,7 @@
 #include "block/reservations/operations.h"
 #include "ctl/commands.h"
 #include "ctl/mkfs_device.h"
+#include "ctl/process/users.h"
 #include "ctl/qualify/empty_disk.h"
 #include "ctl/setup/host/steps.h"
 #include "input/mounts.h"
@@ -50,7 +51,10 @@ Result<bool> qualify_disk(const StepContext& c, std::size_t pair) {
   for (const auto& check : report.at("checks")) {
     const std::string text = check.value("detail", "") + ". " + check.value("advice", "");
     if (check.at("result") == "error") errors += ' ' + text;
-    if (check.at("result") == "warning" && pair == 1) c.reply.notes.push_back("warning: " + text);
+    if (check.at("result") != "warning" || pair != 1) continue;
+    c.reply.notes.push_back(check.at("name") == "reservations"
+                                ? check.value("detail", "") + ", so it cannot fence a host"
+                                : "warning: " + text);
   }
   if (done.status != 0) return invalid("the disk is unsuitable:" + errors);
   return report.at("fence_agent") == "pr";
@@ -198,6 +202,13 @@ Result<void> mount_filesystem(const StepContext& c) {
   ETCFS_CHECK(c.installation.enable(unit));
   if (c.installation.systemctl({"start", unit})) return {};
   return Err(Reason::kIo, "cannot mount: " + c.installation.last_message_of(unit));
+}
+
+Result<void> check_mount_unused(const StepContext& c) {
+  const std::string& mountpoint = c.description().mountpoint;
+  const std::string users = users_of_mount(mountpoint);
+  if (users.empty()) return {};
+  return invalid("programs use " + mountpoint + users + "; stop them, or pass --force");
 }
 
 Result<void> unmount_filesystem(const StepContext& c) {

@@ -120,9 +120,8 @@ Result<std::string> Installation::backup_unit() const {
 
 // It acts only when the duty moves, so that an administrator can disable the timer.
 Result<void> Installation::assign_backup() {
-  const std::vector<Host> candidates = description().disk_hosts();
-  const bool duty = !candidates.empty() && candidates[0].id == state_.host &&
-                    candidates[0].stage == Stage::kActive;
+  const Host* const own = description().find(state_.host);
+  const bool duty = own && own->stage == Stage::kActive && own->name == description().backup_host();
   if (duty == state_.backs_up || description().unchecked) return {};
   ETCFS_TRY(const std::string unit, backup_unit());
   if (duty) {

@@ -39,6 +39,7 @@ Result<void> restore_member(const StepContext& c);
 Result<void> check_new_disk(const Description& description, bool allow_data);
 Result<void> format_disk(const StepContext& c);
 Result<void> mount_filesystem(const StepContext& c);
+Result<void> check_mount_unused(const StepContext& c);
 Result<void> unmount_filesystem(const StepContext& c);
 
 // roster_steps.cc
