@@ -363,7 +363,7 @@ VOLUME_MUTATIONS = [
     ("snapshot: R without acknowledgements", CREATOR,
      "  ETCFS_CHECK(await_freeze(intent, task));\n", "", "ContainsTheDirty"),
     ("snapshot: dead writers not awaited", CREATOR,
-     "  ETCFS_CHECK(await_dead_writers(request.volume, &intent, task));\n", "", "TheLateWriteOf"),
+     "ETCFS_CHECK(await_dead_writers(volume, &intent, task));", ";", "TheLateWriteOf"),
     ("snapshot: no writeback before the freeze", FOLLOWER,
      "wanted() && !d_.syncer.sync();", "false;", "AChangeDuringTheBacklog"),
     ("snapshot: data that cannot be written is left out", FOLLOWER,
@@ -377,7 +377,7 @@ VOLUME_MUTATIONS = [
     ("snapshot: a lock key is deleted with its holder", "src/fs/advisory/key_mode.cc",
      "d_.node.owns(file.list) || ", "", "AFileLockEnds"),
     ("snapshot: written in place while frozen", FOLLOWER,
-     "  d_.space.restrict_in_place(volume, InPlace::kFrozen);\n  d_.io", "  d_.io", "AWriteInPlace"),
+     "  d_.space.restrict_in_place(volumes, InPlace::kFrozen);\n  d_.io", "  d_.io", "AWriteInPlace"),
     ("snapshot: writes in flight not awaited", FOLLOWER,
      "  d_.io.wait_for_writeback();\n", "", "AWriteInPlace"),
     ("snapshot: frees not withheld", FOLLOWER,
@@ -400,7 +400,7 @@ VOLUME_MUTATIONS = [
      "{d_.guard.compare(), unchanged(keys_.intent(), intent.modified)}",
      "{d_.guard.compare()}", "PinsOfAnAborted"),
     ("snapshot: stored without the intent's compare", CREATOR,
-     "      .compares = {unchanged(keys.intent(), intent.modified)},\n", "", "AnAbortAtEach"),
+     "txn{.compares = {unchanged(keys.intent(), intent.modified)},", "txn{", "AnAbortAtEach"),
     ("snapshot: released beside its coordinator", "src/fs/volumes/job_runner.cc",
      " && !d_.board.is_claimed(JobKind::kCreate, number)", "", "AnAbortAtEach"),
     ("snapshot: no abort before ENOSPC", "src/block/space/snapshot_abort.cc",
@@ -516,7 +516,7 @@ VOLUME_MUTATIONS = [
     ("rollback: the old state is deleted before the replies", "src/fs/volumes/volume_remover.cc",
      "if (root && job.record.replaced)", "if (false)", "ANodeThatLagsSees"),
     ("rollback: a removal ignores a snapshot of the old state", "src/fs/volumes/volume_remover.cc",
-     " || lineage == id) return", " || lineage.v != 0) return", "ARemovalWaitsForThe"),
+     " || lineage == id) continue", " || lineage.v != 0) continue", "ARemovalWaitsForThe"),
     ("read-only: the nodes are not awaited", EDITOR,
      "    ETCFS_CHECK(await_nodes(job.modified, task));\n", "    (void)task;\n", "TheCommandWaitsForANode"),
     ("read-only: a write in progress is not awaited", ACCESS,
@@ -583,6 +583,19 @@ def add_directed(mutations: list[tuple[str, str, str, str, str]], suite: str) ->
 
 
 add_directed(VOLUME_MUTATIONS, "volume_scenario_test *")
+
+# The guard against opens, and group snapshots. The fifth field is as above.
+OPEN_GUARD = "src/fs/jobs/open_guard.cc"
+add_directed([
+    ("guard: a refusal is ignored", "src/fs/volumes/volume_editor.cc", "  if (user)", "  if (false)", "AnOpenFileRefuses"),
+    ("guard: an open in progress does not count", OPEN_GUARD,
+     "{ return guard.covers(family); }", "{ return false; }", "AnOpenInProgress"),
+    ("guard: opens do not wait", OPEN_GUARD, "waits = true;", "", "AnOpenAfterTheCheck"),
+    ("group: a pending release begins at once", "src/fs/volumes/job_runner.cc",
+     "if (job.record.pending) {", "if (false) {", "ALateLastStep"),
+    ("group: a removal ignores it", "src/fs/volumes/volume_remover.cc",
+     "intent.volumes()", "{*intent.volume}", "ARemovalWaitsForIt"),
+], "volume_scenario_test *")
 
 # Holds, schedules and pin chains. The fifth field is as above.
 PIN_STORE = "src/fs/snapshots/pin_store.cc"

@@ -9,4 +9,4 @@ add_executable(volume_scenario_test changes_test.cc commands_test.cc faults_test
 target_link_libraries(volume_scenario_test PRIVATE etcfs_sim_volumes GTest::gtest_main)
 etcfs_test_group(. changes commands faults overwrite replication retention snapshot_scope volumes)
 etcfs_tests(volume_scenario_test 300)
-target_sources(volume_scenario_test PRIVATE adoption_test.cc owners_test.cc)
+target_sources(volume_scenario_test PRIVATE adoption_test.cc disks_test.cc owners_test.cc)

@@ -114,11 +114,13 @@ class VolumeBed {
   int remove(Host& host, TestVolume& volume, Snapshots snapshots = Snapshots::kKeep);
   // A temporary snapshot is doomed, because its session ends with the request.
   int create(Host& host, TestSnapshot& snapshot, bool temporary = false);
+  int create_group(Host& host, const std::vector<TestSnapshot*>& group);  // they get one name
   int remove(Host& host, TestSnapshot& snapshot);
 
   // These two need a volume that is not `changing`. After an interruption they wait for the
   // outcome.
-  int roll_back(Host& host, TestSnapshot& target, bool keep);  // which has been read
+  int roll_back(Host& host, TestSnapshot& target, bool keep,
+                bool if_unused = false);  // which has been read
   int rename(Host& host, TestVolume& volume, bool into_directory);
   int flatten(Host& host, TestVolume& volume);
 

@@ -73,7 +73,7 @@ void VolumeBed::adopt_kept(TestSnapshot& kept, bool happened) {
   kept.done = ++clock_;
 }
 
-int VolumeBed::roll_back(Host& host, TestSnapshot& target, bool keep) {
+int VolumeBed::roll_back(Host& host, TestSnapshot& target, bool keep, bool if_unused) {
   TestVolume& volume = *target.volume;
   ETCFS_ASSERT(target.contents && !volume.doomed && !volume.changing);
   volume.changing = true;
@@ -88,7 +88,8 @@ int VolumeBed::roll_back(Host& host, TestSnapshot& target, bool keep) {
                                .name = keep ? kept->name : "",
                                .volume = volume.id,
                                .snapshot = target.id,
-                               .discard = !keep};
+                               .discard = !keep,
+                               .if_unused = if_unused};
   meta::ControlReply reply;
   const std::string what = fmt::format("roll {} back to {}", volume.name, target.name);
   const int error = control(host, what, request, reply);
@@ -101,6 +102,25 @@ int VolumeBed::roll_back(Host& host, TestSnapshot& target, bool keep) {
   if (keep) adopt_kept(*kept, happened);
   volume.last_rollback = ++clock_;
   volume.changing = false;
+  return error;
+}
+
+int VolumeBed::create_group(Host& host, const std::vector<TestSnapshot*>& group) {
+  meta::ControlRequest request{.operation = meta::ControlOperation::kCreateSnapshotGroup,
+                               .name = group.at(0)->name};
+  for (TestSnapshot* snapshot : group) {
+    snapshot->name = request.name;
+    snapshot->begun = ++clock_;
+    request.group.push_back(snapshot->volume->id);
+  }
+  meta::ControlReply reply;
+  const int error = control(host, "create the group " + request.name, request, reply);
+  for (std::size_t n = 0; n < group.size(); n++) {
+    group[n]->doomed = error != 0;
+    if (error != 0) continue;
+    group[n]->id = reply.snapshots.at(n).id;
+    group[n]->done = ++clock_;
+  }
   return error;
 }
 

@@ -147,11 +147,11 @@ void Monitor::intent_changed(const meta::WatchEvent& event) {
   };
   // The extents of a volume that is being restored are also those of its data file.
   if (!list(keys_.jobs(meta::JobKind::kLoad)).empty()) return;
-  const VolumeId volume = meta::decode_job(event.kv.value)->volume.value_or(VolumeId{});
+  const std::vector<VolumeId> volumes = meta::decode_job(event.kv.value)->volumes();
   std::set<Ino> files;
   for (const meta::KeyValue& stored : list(cluster_.keys().all("i"))) {
     const meta::Inode inode = *meta::decode_inode(stored.value);
-    if (volume != VolumeId{} && inode.volume != volume) continue;
+    if (volumes[0] != VolumeId{} && std::ranges::count(volumes, inode.volume) == 0) continue;
     files.insert(*cluster_.keys().parse_inode(stored.key));
     add(inode.extents);
   }

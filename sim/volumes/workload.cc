@@ -159,10 +159,12 @@ class Workload {
     if (!target.contents) read(host, target);
     const TestVolume& volume = *target.volume;
     if (!target.contents || volume.doomed || volume.changing) return;
-    const int error = bed_.roll_back(host, target, keep);
+    const bool if_unused = below(3) == 0;
+    const int error = bed_.roll_back(host, target, keep, if_unused);
     // The kept snapshot may be aborted like any other, and a hold refuses to discard the files.
     const int aborted = faulty_ || scarce_ ? EBUSY : 0;
-    judge("roll back", error, target.doomed || volume.doomed, {keep ? aborted : EPERM});
+    judge("roll back", error, target.doomed || volume.doomed,
+          {keep ? aborted : EPERM, if_unused ? EBUSY : 0});
     if (!target.doomed && below(2) == 0) remove_snapshot(host, target);
   }
 
@@ -236,6 +238,15 @@ class Workload {
 
   // A fault or a lack of space may abort the creation.
   void create_snapshot(Host& host, TestVolume& volume) {
+    TestVolume& other = one_of(live_volumes());
+    if (&other != &volume && volume.id != VolumeId{} && other.id != VolumeId{} && below(2) == 0) {
+      const int error =
+          bed_.create_group(host, {&bed_.new_snapshot(volume), &bed_.new_snapshot(other)});
+      // A rollback gives a volume another number.
+      const bool gone =
+          volume.doomed || other.doomed || volume.last_rollback != 0 || other.last_rollback != 0;
+      return judge("create a group", error, gone, {faulty_ || scarce_ ? EBUSY : 0});
+    }
     const int error = bed_.create(host, bed_.new_snapshot(volume), below(8) == 0);
     judge("create a snapshot", error, volume.doomed, {faulty_ || scarce_ ? EBUSY : 0});
   }

@@ -342,12 +342,14 @@ DeviceRange Space::emptied_part(DeviceRange range) const {
 
 // --- Snapshots
 
-void Space::restrict_in_place(VolumeId volume, InPlace state) {
-  InPlace& current = impl_->restricted[volume];
-  current = std::max(current, state);
+void Space::restrict_in_place(const std::vector<VolumeId>& volumes, InPlace state) {
+  for (const VolumeId volume : volumes) {
+    InPlace& current = impl_->restricted[volume];
+    current = std::max(current, state);
+  }
 }
-void Space::allow_in_place(std::optional<VolumeId> except) {
-  std::erase_if(impl_->restricted, [except](const auto& item) { return item.first != except; });
+void Space::allow_in_place(const std::vector<VolumeId>& except) {
+  std::erase_if(impl_->restricted, [&except](const auto& item) { return std::ranges::count(except, item.first) == 0; });
 }
 Space::InPlace Space::in_place() const {
   InPlace strictest = InPlace::kAllowed;

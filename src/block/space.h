@@ -203,8 +203,9 @@ class Space {
     kEnding,  // new data must reserve space, but what has been accepted may still be written
     kFrozen,
   };
-  void restrict_in_place(VolumeId volume, InPlace state);  // never relaxes it; volume 0 means all
-  void allow_in_place(std::optional<VolumeId> except);
+  // Never relaxes it. Volume 0 means all.
+  void restrict_in_place(const std::vector<VolumeId>& volumes, InPlace state);
+  void allow_in_place(const std::vector<VolumeId>& except);
   InPlace in_place() const;  // the strictest of any volume
   // Shortens a range within one owned arena to its leading blocks that are alike, and returns
   // whether a snapshot forbids to write them in place. `buffered`: the data has been accepted

@@ -295,18 +295,18 @@ Result<Filesystem::Created> Filesystem::create(const Caller& caller, Ino parent,
                                                std::string_view name, std::uint32_t mode,
                                                int open_flags) {
   ETCFS_TRY(const auto live, for_change(parent));
-  return live->create_ops.create(caller, parent, name, mode, open_flags);
+  return volumes_->open_guard.admit(parent, [&] { return live->create_ops.create(caller, parent, name, mode, open_flags); });
 }
 
 Result<Filesystem::Created> Filesystem::tmpfile(const Caller& caller, Ino parent,
                                                 std::uint32_t mode, int open_flags) {
   ETCFS_TRY(const auto live, for_change(parent));
-  return live->create_ops.tmpfile(caller, parent, mode, open_flags);
+  return volumes_->open_guard.admit(parent, [&] { return live->create_ops.tmpfile(caller, parent, mode, open_flags); });
 }
 
 Result<OpenReply> Filesystem::open(const Caller& caller, Ino ino, int open_flags) {
   if (open_flags & O_TRUNC) note_author(*impl_);
-  return tree_of(ino).open(caller, ino, open_flags);
+  return volumes_->open_guard.admit(ino, [&] { return tree_of(ino).open(caller, ino, open_flags); });
 }
 
 Result<ReadReply> Filesystem::read(Ino ino, Handle handle, std::uint64_t offset, std::size_t size,

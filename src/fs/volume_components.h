@@ -42,8 +42,9 @@ struct VolumeComponents {
   const volume::Catalog catalog{d.kv, d.keys, [this] { return c.reader.may_wait(); }};
   JobBoard board{{d.kv, d.keys, d.guard, d.stream, c.lifecycle, c.reader, c.guarded, catalog}};
   JobWaits waits{{d.super, c.limits, catalog, board}};
-  AccessFollower access{
-      {c.coherence, d.stream, d.space, c.io, c.lifecycle, c.reader, c.access, catalog, board}};
+  OpenGuard open_guard{{d.stream, d.space, c.reader, c.opens, catalog}};
+  AccessFollower access{{c.coherence, d.stream, d.space, c.io, c.lifecycle, c.reader, c.access,
+                         catalog, board, open_guard}};
 
   // snapshots/
   SnapshotViews views{{catalog, d.device, c.lease}};

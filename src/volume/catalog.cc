@@ -83,6 +83,21 @@ Result<meta::RangeReply> Catalog::read(const meta::RangeOp& op, Revision at) con
   return meta::patient_range(kv_, op, at, go_on_);
 }
 
+Result<std::vector<meta::RangeReply>> Catalog::read_each(std::vector<meta::KvOp> ranges) const {
+  constexpr Nanos kOneTry = std::chrono::seconds(10), kPause = std::chrono::milliseconds(50);
+  const meta::Txn txn{.success = std::move(ranges)};
+  for (;; rt::sleep_for(kPause)) {
+    ETCFS_CHECK(go_on_());
+    meta::TxnOutcome outcome = kv_.txn(txn, rt::now() + kOneTry);
+    if (outcome.kind == meta::TxnOutcome::Kind::kRefused) return outcome.reason;
+    if (!outcome.done()) continue;
+    std::vector<meta::RangeReply> replies;
+    for (meta::OpReply& reply : outcome.reply.ops)
+      replies.push_back(std::move(std::get<meta::RangeReply>(reply.v)));
+    return replies;
+  }
+}
+
 Result<Revision> Catalog::revision() const {
   ETCFS_TRY(const meta::RangeReply reply, read({.key = tree_keys_.super(), .keys_only = true}));
   return reply.revision;

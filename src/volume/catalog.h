@@ -44,6 +44,8 @@ class Catalog {
   const meta::Keys& tree_keys() const { return tree_keys_; }
 
   Result<meta::RangeReply> read(const meta::RangeOp& op, Revision at = {}) const;
+  // In one transaction, at the newest revision.
+  Result<std::vector<meta::RangeReply>> read_each(std::vector<meta::KvOp> ranges) const;
   Result<Revision> revision() const;
   Result<std::optional<meta::KeyValue>> get(const std::string& key, Revision at = {}) const;
   // Reads in pages, all at one revision. The visitor may block.

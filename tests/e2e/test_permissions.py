@@ -230,7 +230,8 @@ class Upgrade(testbed.Case):
         self.assertEqual([], self.bed.status()["features"])
         features = ["acl", "inode-flags", "stamps", "volumes", "extent-ranges", "full-chunks", "metadata-quota",
                     "peer-channel", "volume-overwrite", "volume-changes", "retention", "replication", "owner-quota",
-                    "checksums", "clusters", "map-runs", "adoption", "xxh3", "copy-settings", "owner-metadata"]
+                    "checksums", "clusters", "map-runs", "adoption", "xxh3", "copy-settings", "owner-metadata",
+                    "open-guard", "snapshot-groups"]
         for changed in (True, False):
             self.assertEqual({"fs": "test", "changed": changed, "features": features},
                              json.loads(self.bed.ctl("upgrade", "--json").stdout))

@@ -13,7 +13,8 @@ namespace {
 
 struct ChangeArguments {
   std::optional<std::string> keep_as;
-  bool discard = false, yes = false, wait = false, force = false, dry_run = false;
+  bool discard = false, yes = false, wait = false, force = false, dry_run = false,
+       if_unused = false;
 };
 
 // One run of a sub-verb. Each public method returns the exit status.
@@ -144,6 +145,7 @@ class ChangeCommand {
                                  .volume = lineage,
                                  .snapshot = snapshot};
     request.discard = arguments_.discard;
+    request.if_unused = arguments_.if_unused;
     meta::ControlReply reply;
     for (Progress progress(err_);; rt::sleep_for(100ms)) {  // until the default name is a new one
       if (!request.discard)
@@ -240,6 +242,7 @@ Verb volume_rollback_verb() {
                     keep_as},
                    flag_option("--discard", arguments->discard, "Do not keep the previous state"),
                    flag_option("--yes", arguments->yes, "Do not ask before --discard"),
+                   if_unused_option(arguments->if_unused),
                    dry_run_option(arguments->dry_run),
                    flag_option("-w,--wait", arguments->wait,
                                "Wait until the previous state's records are deleted")},

@@ -68,7 +68,8 @@ const char* next_step(const meta::ControlRequest& request) {
   if (request.temporary || operation == Operation::kKeepSnapshot ||
       operation == Operation::kListVolumes || operation == Operation::kListSnapshots)
     return "run the command again";
-  if (operation == Operation::kCreateSnapshot || operation == Operation::kRemoveSnapshot)
+  if (operation == Operation::kCreateSnapshot || operation == Operation::kCreateSnapshotGroup ||
+      operation == Operation::kRemoveSnapshot)
     return "check with etcfsctl snapshot list";
   if (operation == Operation::kPlaceHold || operation == Operation::kReleaseHold)
     return "check with etcfsctl hold list";
@@ -243,6 +244,10 @@ Option overwrite_option(Limits& limits, const std::string& default_text) {
           }};
 }
 
+Option if_unused_option(bool& value) {
+  return flag_option("--if-unused", value, "Refuse while any node has a file of the volume open");
+}
+
 Option cluster_option(Limits& limits, const std::string& default_text) {
   return {
       "--cluster-size", "SIZE",
@@ -344,6 +349,12 @@ void add_fields(Json& json, const meta::VolumeInfo& volume) {
   json.field("label", record.label).field("removing", volume.removing);
   add_wait(json, volume.waiting_for);
   add_holds(json, record.holds);
+  if (volume.root) {
+    json.field("more_names", volume.root->more).begin_array("files");
+    for (const auto& [name, size] : volume.root->sizes)
+      json.begin_object().field("name", name).field("size_bytes", size).end();
+    json.end();
+  }
   json.begin_object("schedule");
   for (const meta::SchedulePeriod& period : meta::kSchedulePeriods)
     json.field(period.name, std::uint64_t{record.schedule.*period.count});

@@ -84,6 +84,7 @@ struct Limits {
   std::optional<std::uint64_t> min_keep, receive_blocks;  // see meta::CopySettings
   std::string lacks_unit;  // the option, if its size is so small that this looks like a slip
 };
+Option if_unused_option(bool& value);
 Option cluster_option(Limits& limits, const std::string& default_text = "256K");
 Option overwrite_option(Limits& limits, const std::string& default_text = "as set by mkfs");
 // `limits` must live as long as the verb. The defaults appear in the help.

@@ -75,9 +75,15 @@ std::string snapshot_path(const std::string& volume_path, const meta::SnapshotIn
 }
 
 std::optional<std::vector<meta::VolumeInfo>> list_volumes(volume::Client& client, std::ostream& err,
-                                                          VolumeId volume) {
-  auto reply = query(client, err, {.operation = Operation::kListVolumes, .volume = volume});
+                                                          VolumeId volume, bool with_files) {
+  auto reply =
+      query(client, err,
+            {.operation = Operation::kListVolumes, .volume = volume, .with_files = with_files});
   if (!reply) return std::nullopt;
+  if (with_files && !reply->volumes.empty() && !reply->volumes[0].root) {
+    fail(err, "the daemon is of an older release, and cannot list files; upgrade it");
+    return std::nullopt;
+  }
   std::ranges::sort(reply->volumes, {},
                     [](const auto& found) { return std::pair(found.record.created, found.id); });
   return std::move(reply->volumes);

@@ -27,7 +27,8 @@ std::string snapshot_path(const std::string& volume_path, const meta::SnapshotIn
 // These return the entries in the order of their creation, or nothing after printing an error.
 // `volume` and `snapshot` restrict the result unless they are 0.
 std::optional<std::vector<meta::VolumeInfo>> list_volumes(volume::Client& client, std::ostream& err,
-                                                          VolumeId volume = {});
+                                                          VolumeId volume = {},
+                                                          bool with_files = false);
 // Those of these volumes that exist and are not removed, each under its number and its lineage.
 using VolumesById = std::map<VolumeId, meta::VolumeInfo>;
 std::optional<VolumesById> live_volumes(volume::Client& client, std::ostream& err,

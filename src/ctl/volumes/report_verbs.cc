@@ -86,23 +86,44 @@ std::string volumes_as_table(const std::string& mountpoint,
   return table.text();
 }
 
-int run_volume_list(const Common& common, std::ostream& out, std::ostream& err) {
+std::string files_as_table(const std::string& mountpoint,
+                           const std::vector<meta::VolumeInfo>& volumes) {
+  Table table({"SIZE", "VOLUME USES", "FILE"});
+  for (const meta::VolumeInfo& volume : volumes) {
+    const std::string path = path_of(mountpoint, volume), used = size_text(volume.usage.blocks);
+    const std::string where = (path.empty() ? volume.record.name : path) + '/';
+    for (const auto& [name, size] : volume.root->sizes)
+      table.row({human_bytes(size), used, where + name});
+    if (volume.root->more) table.row({"-", used, where + "... (it has more names)"});
+  }
+  return table.text();
+}
+
+int run_volume_list(bool with_files, const Common& common, std::ostream& out, std::ostream& err) {
   std::vector<std::string> operands = common.operands;
   const auto directory = resolve_directory(operands[0]);
   if (!directory) return fail(err, directory.message());
-  std::optional<std::vector<meta::VolumeInfo>> volumes;
+  std::optional<MountedVolume> one;
   if (operands.size() > 1) {
-    if (const auto found = find_volume_operand(operands, err)) volumes = {found->volume};
+    if (!(one = find_volume_operand(operands, err))) return kFailed;
   } else if (const auto named =
                  directory->ino == kRootIno ? Reason::kNotFound : resolve_volume(operands[0])) {
-    volumes = {named->volume};
-  } else {
-    volume::Client client(directory->mountpoint);
-    volumes = list_volumes(client, err);
+    one = *named;
   }
+  volume::Client client(directory->mountpoint);
+  const auto volumes =
+      one && !with_files
+          ? std::optional(std::vector{one->volume})
+          : list_volumes(client, err,
+                         one ? one->volume.record.lineage_of(one->volume.id) : VolumeId{},
+                         with_files);
   if (!volumes) return kFailed;
   if (common.json) {
     out << volumes_as_json(directory->mountpoint, *volumes);
+    return 0;
+  }
+  if (with_files) {
+    out << files_as_table(directory->mountpoint, *volumes);
     return 0;
   }
   const auto origins = describe_origins(directory->mountpoint, *volumes, err);
@@ -206,12 +227,18 @@ int run_volume_show(const Common& common, std::ostream& out, std::ostream& err) 
 }  // namespace
 
 Verb volume_list_verb() {
+  const auto with_files = std::make_shared<bool>();
   return {
       .name = "list",
       .help = "List the filesystem's volumes with their usage and limits",
+      .options = {flag_option("--files", *with_files,
+                              "List the files in their root directories with their sizes, without "
+                              "disturbing a writer")},
       .positionals = {{"PATH", "The mount point, for all volumes; or one volume"},
                       {"NAME", "Show only this volume in the directory PATH", /*optional=*/true}},
-      .run_without_etcd = run_volume_list};
+      .run_without_etcd = [with_files](const Common& common, std::ostream& out, std::ostream& err) {
+        return run_volume_list(*with_files, common, out, err);
+      }};
 }
 
 Verb volume_show_verb() {

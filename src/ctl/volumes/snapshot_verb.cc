@@ -63,12 +63,46 @@ Json& describe(Json& json, const std::string& path, const meta::SnapshotInfo& sn
   return path.empty() ? json.null_field("path") : json.field("path", path);
 }
 
-int create(const Common& common, std::ostream& out, std::ostream& err) {
+// A directory may have been renamed meanwhile. The snapshot exists even if this request fails.
+std::string current_path(volume::Client& client, const meta::SnapshotInfo& snapshot) {
+  const auto now =
+      client.call({.operation = Operation::kListVolumes, .volume = snapshot.record.volume});
+  if (now.volumes.empty()) return {};
+  return snapshot_path(path_of(client.mountpoint(), now.volumes[0]), snapshot);
+}
+
+void report_created(volume::Client& client, const std::vector<meta::SnapshotInfo>& snapshots,
+                    bool as_json, std::ostream& out) {
+  Json json;
+  for (const meta::SnapshotInfo& snapshot : snapshots) {
+    const std::string path = current_path(client, snapshot);
+    if (!as_json)
+      out << "created snapshot " << escape_controls(path.empty() ? snapshot.record.name : path)
+          << '\n';
+    else if (&snapshot == snapshots.data())
+      describe(json.begin_object(), path, snapshot).begin_array("with");
+    else
+      describe(json.begin_object(), path, snapshot).end();
+  }
+  if (as_json) out << json.end().end().text();
+}
+
+int create(const std::vector<std::string>& others, const Common& common, std::ostream& out,
+           std::ostream& err) {
   const auto found = resolve_volume(common.operands[0]);
   if (!found) return fail(err, found.message());
+  meta::ControlRequest request{.operation = Operation::kCreateSnapshot, .volume = found->volume.id};
+  if (!others.empty())
+    request = {.operation = Operation::kCreateSnapshotGroup, .group = {found->volume.id}};
+  for (const std::string& path : others) {
+    const auto other = resolve_volume(path);
+    if (!other) return fail(err, other.message());
+    if (other->mountpoint != found->mountpoint)
+      return fail(err, path + ": all volumes must be on the same mount");
+    request.group.push_back(other->volume.id);
+  }
   volume::Client client(found->mountpoint);
   const bool named = common.operands.size() > 1;
-  meta::ControlRequest request{.operation = Operation::kCreateSnapshot, .volume = found->volume.id};
   meta::ControlReply reply;
   for (Progress progress(err);; rt::sleep_for(100ms)) {  // until the default name is a new one
     request.name = named ? common.operands[1] : name_from_clock();
@@ -77,17 +111,7 @@ int create(const Common& common, std::ostream& out, std::ostream& err) {
   }
   if (reply.error != 0)
     return fail(err, "cannot create the snapshot: " + error_text(request, reply));
-  const meta::SnapshotInfo& snapshot = reply.snapshots.at(0);
-  // A directory may have been renamed meanwhile. The snapshot exists even if this request fails.
-  const auto now = client.call({.operation = Operation::kListVolumes, .volume = found->volume.id});
-  const std::string path =
-      now.volumes.empty() ? ""
-                          : snapshot_path(path_of(found->mountpoint, now.volumes[0]), snapshot);
-  Json json;
-  if (common.json)
-    out << describe(json.begin_object(), path, snapshot).end().text();
-  else
-    out << "created snapshot " << escape_controls(path.empty() ? request.name : path) << '\n';
+  report_created(client, reply.snapshots, common.json, out);
   return 0;
 }
 
@@ -253,6 +277,27 @@ int remove(const RemoveOptions& options, Common common, std::ostream& out, std::
   return 0;
 }
 
+Verb create_snapshot_verb() {
+  const auto others = std::make_shared<std::vector<std::string>>();
+  const auto add = [others](const std::string& path) {
+    others->push_back(path);
+    return Result<void>();
+  };
+  return {
+      .name = "create",
+      .help = "Create the snapshot VOLUME_PATH/.snapshots/NAME while all nodes keep writing",
+      .options = {{"--with", "VOLUME_PATH",
+                   "Give this volume a snapshot of the same name and moment; repeat it for more",
+                   add, /*repeatable=*/true}},
+      .positionals = {{"PATH", "The volume; or the path of the new snapshot"},
+                      {"NAME", "Default: the time in UTC, such as 20261130T204716Z",
+                       /*optional=*/true}},
+      .normalize = accept_snapshot_path,
+      .run_without_etcd = [others](const Common& common, std::ostream& out, std::ostream& err) {
+        return create(*others, common, out, err);
+      }};
+}
+
 Verb remove_snapshot_verb() {
   const auto options = std::make_shared<RemoveOptions>();
   return {
@@ -274,14 +319,7 @@ Verb remove_snapshot_verb() {
 
 Verb snapshot_verb() {
   Verb verb{.name = "snapshot", .help = "Manage the read-only snapshots of volumes"};
-  verb.sub_verbs.push_back(
-      {.name = "create",
-       .help = "Create the snapshot VOLUME_PATH/.snapshots/NAME while all nodes keep writing",
-       .positionals = {{"PATH", "The volume; or the path of the new snapshot"},
-                       {"NAME", "Default: the time in UTC, such as 20261130T204716Z",
-                        /*optional=*/true}},
-       .normalize = accept_snapshot_path,
-       .run_without_etcd = create});
+  verb.sub_verbs.push_back(create_snapshot_verb());
   verb.sub_verbs.push_back(
       {.name = "list",
        .help = "List snapshots with the space that they hold",

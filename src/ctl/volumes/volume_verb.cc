@@ -10,6 +10,7 @@
 #include "ctl/replication/staging_directory.h"
 #include "ctl/replication/verbs.h"
 #include "ctl/volumes/change_verbs.h"
+#include "ctl/volumes/clone_origin.h"
 #include "ctl/volumes/inventory.h"
 #include "ctl/volumes/operands.h"
 #include "ctl/volumes/report_verbs.h"
@@ -25,6 +26,7 @@ struct Arguments {
   std::string parent;
   bool read_only = false, read_write = false;
   bool yes = false, force = false, wait = false, dry_run = false;
+  bool if_unused = false, keep_settings = false;
 };
 
 // One run of a sub-verb. Each method returns the exit status.
@@ -58,15 +60,13 @@ class VolumeCommand {
       }
       std::tie(directory, operands_[1]) = split_name(name());
     }
-    const auto origin = resolve_snapshot(path());
-    if (!origin) return fail(err_, origin.message());
-    const std::optional<Ino> parent = parent_of_clone(*origin, directory);
-    if (!parent) return kFailed;
-    return change(origin->mountpoint, "created",
-                  {.operation = Operation::kCloneVolume,
-                   .parent = *parent,
-                   .name = name(),
-                   .snapshot = origin->snapshot.id});
+    CloneOrigin origin(err_);
+    meta::ControlRequest request{.operation = Operation::kCloneVolume, .name = name()};
+    if (!origin.open(path(), directory, arguments_.keep_settings, request)) return kFailed;
+    if (arguments_.limits.overwrite == meta::Overwrite::kRedirect) request.cluster_blocks = 0;
+    const int status = change(origin.mountpoint(), "created", request);
+    origin.close();
+    return status;
   }
 
   int resize() {
@@ -130,7 +130,8 @@ class VolumeCommand {
                             {.operation = Operation::kRemoveVolume,
                              .volume = volume.id,
                              .keep_snapshots = arguments_.force,
-                             .remove_snapshots = arguments_.force},
+                             .remove_snapshots = arguments_.force,
+                             .if_unused = arguments_.if_unused},
                             err_);
     if (reply.error != 0) return kFailed;
     if (!reply.volumes.empty())
@@ -170,21 +171,6 @@ class VolumeCommand {
     });
   }
 
-  std::optional<Ino> parent_of_clone(const MountedSnapshot& origin, const std::string& directory) {
-    if (!directory.empty()) {
-      const auto parent = resolve_directory(directory);
-      if (parent && parent->mountpoint == origin.mountpoint) return parent->ino;
-      fail(err_, parent ? "the clone must be on the same mount as the snapshot" : parent.message());
-      return std::nullopt;
-    }
-    volume::Client client(origin.mountpoint);
-    const auto volumes = list_volumes(client, err_, origin.snapshot.record.volume);
-    if (!volumes) return std::nullopt;
-    if (!volumes->empty() && !volumes->front().removing) return volumes->front().record.parent;
-    fail(err_, "the snapshot's volume has been removed: pass --parent");
-    return std::nullopt;
-  }
-
   int set_copy() {
     const auto found = find();
     if (!found) return kFailed;
@@ -222,8 +208,9 @@ class VolumeCommand {
   // Sends a request that takes limits and returns the volume.
   int change(const std::string& mountpoint, const char* action, meta::ControlRequest request) {
     request = with_limits(std::move(request));
-    request.overwrite = arguments_.limits.overwrite;
-    request.cluster_blocks = arguments_.limits.cluster_blocks;
+    if (arguments_.limits.overwrite) request.overwrite = arguments_.limits.overwrite;
+    if (arguments_.limits.cluster_blocks != 0)
+      request.cluster_blocks = arguments_.limits.cluster_blocks;
     if (arguments_.read_only || arguments_.read_write) request.read_only = arguments_.read_only;
     volume::Client client(mountpoint);
     const auto reply = send(client, request, err_);
@@ -373,7 +360,7 @@ Verb remove_verb() {
        .help = "Delete a volume with all its files",
        .options = {flag_option("--yes", arguments->yes, "Do not ask"),
                    flag_option("--force", arguments->force, "Also remove the volume's snapshots"),
-                   dry_run_option(arguments->dry_run),
+                   if_unused_option(arguments->if_unused), dry_run_option(arguments->dry_run),
                    flag_option("-w,--wait", arguments->wait, "Wait until the space has returned")},
        .positionals = existing_volume_operands()},
       arguments, &VolumeCommand::remove);
@@ -387,13 +374,16 @@ Verb clone_verb() {
   options.push_back(cluster_option(arguments->limits));
   options.push_back(
       flag_option("--read-only", arguments->read_only, "Refuse all changes of its files"));
+  options.push_back(flag_option("--keep-settings", arguments->keep_settings,
+                                "Take the overwrite mode and cluster size of the origin's volume"));
   options.push_back(text_option("--parent", "DIRECTORY", arguments->parent,
                                 "Create the clone here (default: beside the snapshot's volume)"));
   return with_method(
       {.name = "clone",
-       .help = "Create a writable volume from a snapshot, without copying data",
+       .help = "Create a writable volume from a snapshot or a volume, without copying data",
        .options = std::move(options),
-       .positionals = {{"PATH", "The snapshot; or its volume, followed by its name"},
+       .positionals = {{"PATH",
+                        "The snapshot or the volume; or a volume, followed by its snapshot's name"},
                        {"NAME", "Name or path of the new volume"},
                        {"NEW", "That, if NAME is the snapshot's", /*optional=*/true}},
        .normalize = join_snapshot_operands(2)},

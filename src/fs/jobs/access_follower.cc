@@ -10,7 +10,7 @@ constexpr Nanos kChangePollInterval = 2ms;
 }  // namespace
 
 bool AccessFollower::is_awaited(const StoredJob& job) {
-  return (job.kind == JobKind::kChange && job.record.volume) ||
+  return (job.kind == JobKind::kChange && (job.record.volume || job.record.guards_opens)) ||
          (job.kind == JobKind::kLoad && job.record.read_only) ||
          (job.kind == JobKind::kReclaim && job.record.replaced);
 }
@@ -44,7 +44,7 @@ Result<void> AccessFollower::start() {
 Result<void> AccessFollower::admit(const std::vector<StoredJob>& jobs) {
   for (const StoredJob& job : jobs) {
     const VolumeId id = job.number;
-    if (job.modified <= applied_) continue;
+    if (job.modified <= applied_ || (job.kind == JobKind::kChange && !job.record.volume)) continue;
     if (!is_awaited(job)) {
       if (job.kind == JobKind::kReclaim) d_.access.set(id, AccessState::kWritable);  // forgets it
     } else if (job.kind == JobKind::kReclaim) {
@@ -62,7 +62,7 @@ Result<void> AccessFollower::admit(const std::vector<StoredJob>& jobs) {
       d_.access.set(id, AccessState::kClosing);
     }
   }
-  return {};
+  return d_.guard.follow(jobs);
 }
 
 Result<void> AccessFollower::await_changes(VolumeId volume) const {
@@ -87,7 +87,7 @@ void AccessFollower::run() {
   while (d_.reader.may_wait()) {
     const std::vector<StoredJob> jobs = d_.board.jobs();
     const Revision seen = d_.board.revision();
-    if (!admit(jobs)) return;
+    if (!admit(jobs) || !d_.guard.decide()) return;
     bool replaced = false;
     for (const StoredJob& job : jobs) {
       if (job.modified <= applied_ || !is_awaited(job)) continue;

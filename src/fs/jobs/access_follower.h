@@ -5,6 +5,7 @@
 
 #include "fs/file/file_io.h"
 #include "fs/jobs/job_board.h"
+#include "fs/jobs/open_guard.h"
 #include "fs/kernel/coherence.h"
 #include "fs/request/volume_access.h"
 
@@ -22,6 +23,7 @@ class AccessFollower {
     VolumeAccess& access;
     const volume::Catalog& catalog;
     JobBoard& board;
+    OpenGuard& guard;
   };
   explicit AccessFollower(const Deps& deps) : d_(deps) {}
 
@@ -31,6 +33,7 @@ class AccessFollower {
   // Whether the job's owner waits for acknowledgements because of this class.
   static bool is_awaited(const StoredJob& job);
   Revision applied() const { return applied_; }  // of the board
+  std::vector<Revision> refusals() const { return d_.guard.refusals(); }
 
  private:
   Result<void> load_read_only();

@@ -81,11 +81,11 @@ JobBoard::Claim::~Claim() {
   board_.d_.lifecycle.wake_workers();
 }
 
-Result<void> JobBoard::acknowledge(Revision revision) {
+Result<void> JobBoard::acknowledge(Revision revision, std::vector<Revision> refusals) {
   acknowledged_ = revision;
   meta::Step step;
   step.put(d_.catalog.keys().ack(d_.guard.node()),
-           meta::encode(meta::JobAck{d_.guard.epoch(), revision}));
+           meta::encode(meta::JobAck{d_.guard.epoch(), revision, std::move(refusals)}));
   return d_.stream.wait_committed(d_.stream.append(std::move(step)));
 }
 
@@ -108,6 +108,14 @@ Result<std::optional<NodeName>> JobBoard::find_silent(Revision revision) const {
       continue;
     if (acks[*node].epoch != beat.epoch || acks[*node].revision < revision) return node;
   }
+  return std::optional<NodeName>();
+}
+
+Result<std::optional<NodeName>> JobBoard::find_refusing(Revision job) const {
+  ETCFS_TRY(const auto acks, d_.catalog.list(d_.keys.all("ack")));
+  for (const meta::KeyValue& stored : acks)
+    if (std::ranges::count(meta::decode_job_ack(stored.value).value_or({}).refusals, job) > 0)
+      return d_.keys.parse_node("ack", stored.key);
   return std::optional<NodeName>();
 }
 

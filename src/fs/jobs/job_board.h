@@ -67,7 +67,7 @@ class JobBoard {
   std::uint64_t version() const { return version_; }
 
   // Tells the other nodes that this one acts on the jobs of that revision. Blocks.
-  Result<void> acknowledge(Revision revision);
+  Result<void> acknowledge(Revision revision, std::vector<Revision> refusals = {});
   Revision acknowledged() const { return acknowledged_; }  // by this process, committed or not
   // Waits until every current epoch with a heartbeat has done so. While one has not, `go_on` gets
   // its name, and may end the wait with an error.
@@ -75,6 +75,8 @@ class JobBoard {
                           const std::function<Result<void>(const NodeName&)>& go_on = {}) const;
   // One of the nodes for which await_acks() would wait now. Blocks.
   Result<std::optional<NodeName>> find_silent(Revision revision) const;
+  // A node whose acknowledgement refuses the job of this create_revision (see OpenGuard). Blocks.
+  Result<std::optional<NodeName>> find_refusing(Revision job) const;
 
  private:
   const Deps d_;

@@ -11,7 +11,7 @@ void ForcedSync::commit(const InodeRef& pinned_file) {
 }
 
 void ForcedSync::commit_all() {
-  if ((volume_ || all_) && d_.io.sync_all()) (void)d_.stream.sync();
+  if ((!volumes_.empty() || all_) && d_.io.sync_all()) (void)d_.stream.sync();
 }
 
 }  // namespace etcfs::fs

@@ -11,7 +11,8 @@
 // An operation asks after it has made its change.
 #pragma once
 
-#include <optional>
+#include <algorithm>
+#include <vector>
 
 #include "fs/cache/metadata_cache.h"
 #include "fs/file/file_io.h"
@@ -30,15 +31,17 @@ class ForcedSync {
   };
   explicit ForcedSync(const Deps& deps) : d_(deps) {}
 
-  void begin(VolumeId volume) { volume_ = volume; }  // volume 0: the whole filesystem
-  void end() { volume_.reset(); }
+  // Volume 0 is the whole filesystem.
+  void begin(std::vector<VolumeId> volumes) { volumes_ = std::move(volumes); }
+  void end() { volumes_.clear(); }
   void cover_all(bool all) { all_ = all; }  // with mapped pages and emptied files
 
   bool covers_all() const { return all_; }
   bool covers(Ino ino) const {
-    if (!volume_ || all_) return all_;
+    if (volumes_.empty() || all_) return all_;
     const InodeRef inode = d_.cache.find_locked(ino);
-    return *volume_ == VolumeId{} || !inode || inode->rec().volume == *volume_;
+    return volumes_[0] == VolumeId{} || !inode ||
+           std::ranges::count(volumes_, inode->rec().volume) > 0;
   }
 
   // Both block. The caller has not asked for durability, so a failure is left to the next
@@ -48,7 +51,7 @@ class ForcedSync {
 
  private:
   const Deps d_;
-  std::optional<VolumeId> volume_;
+  std::vector<VolumeId> volumes_;
   bool all_ = false;
 };
 

@@ -16,7 +16,7 @@ namespace {
 constexpr std::size_t kPartsPerRead = 64, kPartsPerMerge = 16;
 constexpr std::size_t kMaxArenasPerTxn = 64;
 constexpr std::size_t kChainOpsPerTxn = 2;
-constexpr Nanos kIntentPause = 15ms, kPinReadPause = 50ms, kPinReadTimeout = 10s;
+constexpr Nanos kIntentPause = 15ms;
 
 // The value of a pin/ record without the blocks that stay. Empty if all do.
 Result<std::string> pins_to_drop(std::string_view value, std::uint64_t first_block,
@@ -36,17 +36,10 @@ Result<std::string> pins_to_drop(std::string_view value, std::uint64_t first_blo
 }  // namespace
 
 Result<std::vector<meta::KeyValue>> PinStore::read_each(std::vector<meta::KvOp> ranges) const {
-  const meta::Txn txn{.success = std::move(ranges)};
-  for (;; rt::sleep_for(kPinReadPause)) {
-    ETCFS_CHECK(d_.reader.may_wait());
-    meta::TxnOutcome outcome = d_.kv.txn(txn, rt::now() + kPinReadTimeout);
-    if (outcome.kind == meta::TxnOutcome::Kind::kRefused) return outcome.reason;
-    if (!outcome.done()) continue;
-    std::vector<meta::KeyValue> found;
-    for (meta::OpReply& reply : outcome.reply.ops)
-      std::ranges::move(std::get<meta::RangeReply>(reply.v).kvs, std::back_inserter(found));
-    return found;
-  }
+  ETCFS_TRY(auto replies, d_.catalog.read_each(std::move(ranges)));
+  std::vector<meta::KeyValue> found;
+  for (meta::RangeReply& reply : replies) std::ranges::move(reply.kvs, std::back_inserter(found));
+  return found;
 }
 
 Result<std::vector<PinStore::Member>> PinStore::read_members(VolumeId chain,

@@ -13,7 +13,8 @@ namespace {
 
 constexpr Nanos kPollInterval = 20ms;
 constexpr Nanos kFreezeTimeout = 120s;
-constexpr std::uint64_t kMaxCheckedEpochs = 4096;  // of one node
+constexpr std::uint64_t kMaxCheckedEpochs = 4096;         // of one node
+constexpr std::size_t kMaxGroup = 31, kOpsPerMember = 4;  // in the transaction of mark_ready()
 
 Err aborted() {
   return Err(Reason::kBusy,
@@ -25,18 +26,92 @@ Err aborted() {
 
 Result<SnapshotCreator::Created> SnapshotCreator::create(const meta::ControlRequest& request,
                                                          Task& task, std::uint64_t scheduled_hour) {
+  meta::Job job = d_.board.new_job();
+  job.volume = request.volume;
+  ETCFS_TRY(std::vector<Made> made, create_each(request, job, task, scheduled_hour));
+  return std::move(made[0].created);
+}
+
+Result<std::vector<meta::SnapshotInfo>> SnapshotCreator::create_group(
+    const meta::ControlRequest& request, Task& task) {
+  const std::size_t most =
+      std::min(kMaxGroup, (d_.services.stream.limits().txn_ops - 1) / kOpsPerMember);
+  if (request.group.empty() || request.group.size() > most)
+    return invalid(fmt::format("one snapshot can cover 1 to {} volumes", most));
+  meta::Job job = d_.board.new_job();
+  job.volume = VolumeId{};
+  for (const VolumeId volume : request.group) {
+    ETCFS_TRY(const VolumeId lineage, catalog_.lineage(volume));
+    ETCFS_TRY(const VolumeId id, catalog_.current_number(lineage));
+    ETCFS_CHECK(catalog_.volume(id));
+    if (std::ranges::count(job.group, id) > 0) return invalid("a volume is named twice");
+    job.group.push_back(id);
+  }
+  ETCFS_TRY(const std::vector<Made> made, create_each(request, job, task, 0));
+  std::vector<meta::SnapshotInfo> snapshots;
+  for (const Made& each : made) snapshots.push_back(each.created.info);
+  return snapshots;
+}
+
+Result<std::vector<SnapshotCreator::Made>> SnapshotCreator::create_each(
+    const meta::ControlRequest& request, meta::Job job, Task& task, std::uint64_t scheduled_hour) {
+  const std::vector<VolumeId> volumes = job.volumes();
   // With the intent, this wait would hold up all other snapshots and the writes in place.
-  ETCFS_CHECK(await_dead_writers(request.volume, nullptr, task));
+  for (const VolumeId volume : volumes) ETCFS_CHECK(await_dead_writers(volume, nullptr, task));
   ETCFS_CHECK(task.wait_for("another snapshot that this node is creating"));
   const std::lock_guard one_at_a_time(creating_);
   ETCFS_CHECK(task.report("starting"));
-  std::optional<JobBoard::Claim> claim;
-  ETCFS_TRY(StoredJob intent, put_intent(request, claim, task));
+  Claims claims;
+  ETCFS_TRY(StoredJob intent, put_intent(request.name, std::move(job), claims, task));
   ETCFS_CHECK(await_freeze(intent, task));
-  ETCFS_CHECK(await_dead_writers(request.volume, &intent, task));
+  for (const VolumeId volume : volumes) ETCFS_CHECK(await_dead_writers(volume, &intent, task));
   ETCFS_CHECK(d_.services.device.flush());  // their late writes must not be lost after the snapshot
   ETCFS_TRY(intent, fix_revision(intent));
 
+  std::vector<Made> made;
+  meta::ControlRequest member = request;
+  for (StoredJob next = intent; const VolumeId volume : volumes) {
+    if (!made.empty()) {
+      claims.emplace_back(d_.board, JobKind::kCreate, next.record.snapshot);
+      ETCFS_CHECK(begin_member(intent, next.record.snapshot));
+    }
+    member.volume = volume;
+    ETCFS_TRY(made.emplace_back(), make(next, member, task, scheduled_hour));
+    next.record.snapshot.v -= made.back().created.info.record.numbers();
+  }
+  ETCFS_CHECK(task.report("finishing"));
+  ETCFS_CHECK(mark_ready(intent, made));
+  for (std::size_t n = 0; n < made.size(); ++n) {
+    const meta::SnapshotInfo& info = made[n].created.info;
+    ETCFS_LOG_INFO("snapshot created", log::field("name", in_quotes(request.name)),
+                   log::field("snapshot", info.id.v), log::field("volume", volumes[n].v),
+                   log::field("inodes", info.record.usage.inodes));
+  }
+  return made;
+}
+
+Result<void> SnapshotCreator::begin_member(const StoredJob& intent, SnapshotId id) const {
+  const meta::VolumeKeys& keys = catalog_.keys();
+  const std::string key = keys.job(JobKind::kRelease, id);
+  meta::Job release = d_.board.new_job();
+  release.pending = true;
+  for (;;) {
+    ETCFS_TRY(
+        const auto stored,
+        d_.writer.attempt(
+            {.compares = {unchanged(keys.intent(), intent.modified), unchanged(key, {})},
+             .success = {meta::PutOp{key, meta::encode(release)},
+                         meta::PutOp{keys.snapshot_counter(), meta::encode_number(id.v - 1)}}}));
+    if (stored) return {};
+    ETCFS_TRY(const auto earlier, catalog_.get(key));
+    ETCFS_CHECK(reread(intent));
+    if (earlier) return {};
+  }
+}
+
+Result<SnapshotCreator::Made> SnapshotCreator::make(const StoredJob& intent,
+                                                    const meta::ControlRequest& request, Task& task,
+                                                    std::uint64_t scheduled_hour) const {
   ETCFS_CHECK(task.report("reading records"));
   Created created{.info = {.id = intent.record.snapshot,
                            .record = {.name = request.name,
@@ -62,42 +137,43 @@ Result<SnapshotCreator::Created> SnapshotCreator::create(const meta::ControlRequ
   if (!pinned && (pinned.error() == Reason::kCompacted || pinned.error() == Reason::kConflict))
     return aborted();
   ETCFS_CHECK(pinned);
-  ETCFS_CHECK(task.report("finishing"));
+  if (info.id.v < meta::kLastSnapshot.v + info.record.numbers())
+    return Err(Reason::kNoSpace, "the inode numbers for snapshots are used up");
   if (request.temporary)
     created.temporary = std::make_unique<JobBoard::Claim>(d_.board, JobKind::kTemporary, info.id);
-  ETCFS_CHECK(mark_ready(intent, info, *pinned));
-  ETCFS_LOG_INFO("snapshot created", log::field("name", in_quotes(request.name)),
-                 log::field("snapshot", info.id.v), log::field("volume", request.volume.v),
-                 log::field("inodes", info.record.usage.inodes));
-  return created;
+  return Made{std::move(created), *pinned};
 }
 
 // Only the holder of the intent adds names, and it changes the counter. The compare of the counter
 // therefore covers the check of the name.
-Result<StoredJob> SnapshotCreator::put_intent(const meta::ControlRequest& request,
-                                              std::optional<JobBoard::Claim>& claim, Task& task) {
+Result<StoredJob> SnapshotCreator::put_intent(const std::string& name, meta::Job job,
+                                              Claims& claims, Task& task) {
   const meta::VolumeKeys& keys = catalog_.keys();
-  ETCFS_TRY(const VolumeId lineage, catalog_.lineage(request.volume));
-  for (meta::Job job = d_.board.new_job();;) {
+  std::vector<VolumeId> lineages;
+  for (const VolumeId volume : job.volumes()) {
+    ETCFS_TRY(lineages.emplace_back(), catalog_.lineage(volume));
+  }
+  for (;;) {
     ETCFS_TRY(const auto counter, catalog_.get(keys.snapshot_counter()));
     ETCFS_TRY(const auto intent, d_.board.read(JobKind::kCreate, {}));
     if (intent && d_.board.is_own(intent->record) && intent->record.snapshot == job.snapshot)
       return *intent;
-    ETCFS_TRY(const auto taken, catalog_.get(keys.snapshot_name(lineage, request.name)));
-    if (taken)
-      return Err(Reason::kExists, "a snapshot named " + in_quotes(request.name) + " exists");
+    for (const VolumeId lineage : lineages) {
+      ETCFS_TRY(const auto taken, catalog_.get(keys.snapshot_name(lineage, name)));
+      if (taken) return Err(Reason::kExists, "a snapshot named " + in_quotes(name) + " exists");
+    }
     if (intent) {
       ETCFS_CHECK(task.wait_for(snapshot_in_progress(intent->record)));
       rt::sleep_for(kPollInterval);
       continue;
     }
     ETCFS_CHECK(task.report("starting"));
-    job.volume = request.volume;
     job.snapshot = meta::kFirstSnapshot;
     if (counter) {
       ETCFS_TRY(job.snapshot.v, meta::decode_number(counter->value));
     }
-    claim.emplace(d_.board, JobKind::kCreate, job.snapshot);
+    claims.clear();
+    claims.emplace_back(d_.board, JobKind::kCreate, job.snapshot);
     ETCFS_TRY(
         const auto stored,
         d_.writer.attempt({.compares = {unchanged(keys.intent(), {}),
@@ -187,32 +263,36 @@ Result<StoredJob> SnapshotCreator::fix_revision(StoredJob intent) const {
   return intent;
 }
 
-Result<void> SnapshotCreator::mark_ready(const StoredJob& intent, const meta::SnapshotInfo& info,
-                                         const std::set<ArenaNo>& arenas) const {
+Result<void> SnapshotCreator::mark_ready(const StoredJob& intent,
+                                         const std::vector<Made>& snapshots) const {
   const meta::VolumeKeys& keys = catalog_.keys();
-  if (info.id.v < meta::kLastSnapshot.v + info.record.numbers())
-    return Err(Reason::kNoSpace, "the inode numbers for snapshots are used up");
-  meta::Job settle = d_.board.new_job();
-  settle.since = intent.created;
-  settle.arenas = arenas;
-  meta::Txn txn{
-      .compares = {unchanged(keys.intent(), intent.modified)},
-      .success = {meta::DeleteOp{keys.intent()},
-                  meta::PutOp{keys.snapshot(info.id), meta::encode(info.record)},
-                  meta::PutOp{keys.snapshot_name(info.record.volume, info.record.name),
-                              meta::encode_number(info.id.v)},
-                  meta::PutOp{keys.snapshot_counter(),
-                              meta::encode_number(info.id.v - info.record.numbers())},
-                  meta::PutOp{keys.job(JobKind::kSettle, info.id), meta::encode(settle)}}};
-  if (info.temporary)
-    txn.success.emplace_back(
-        meta::PutOp{keys.job(JobKind::kTemporary, info.id), meta::encode(d_.board.new_job())});
+  const meta::SnapshotInfo& last = snapshots.back().created.info;
+  meta::Txn txn{.compares = {unchanged(keys.intent(), intent.modified)},
+                .success = {meta::DeleteOp{keys.intent()},
+                            meta::PutOp{keys.snapshot_counter(),
+                                        meta::encode_number(last.id.v - last.record.numbers())}}};
+  for (const auto& [created, arenas] : snapshots) {
+    const meta::SnapshotInfo& info = created.info;
+    meta::Job settle = d_.board.new_job();
+    settle.since = intent.created;
+    settle.arenas = arenas;
+    txn.success.insert(txn.success.end(),
+                       {meta::PutOp{keys.snapshot(info.id), meta::encode(info.record)},
+                        meta::PutOp{keys.snapshot_name(info.record.volume, info.record.name),
+                                    meta::encode_number(info.id.v)},
+                        meta::PutOp{keys.job(JobKind::kSettle, info.id), meta::encode(settle)}});
+    if (info.id != intent.record.snapshot)
+      txn.success.emplace_back(meta::DeleteOp{keys.job(JobKind::kRelease, info.id)});
+    if (info.temporary)
+      txn.success.emplace_back(
+          meta::PutOp{keys.job(JobKind::kTemporary, info.id), meta::encode(d_.board.new_job())});
+  }
   for (;;) {
     ETCFS_TRY(const auto stored, d_.writer.attempt(txn));
     if (stored) return {};
     ETCFS_TRY(const auto now, d_.board.read(JobKind::kCreate, {}));
     if (now && now->created == intent.created) continue;
-    ETCFS_TRY(const auto record, catalog_.get(keys.snapshot(info.id)));
+    ETCFS_TRY(const auto record, catalog_.get(keys.snapshot(last.id)));
     return record ? Result<void>() : aborted();
   }
 }

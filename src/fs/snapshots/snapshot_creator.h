@@ -1,6 +1,8 @@
 // SnapshotCreator: the coordinator's part in creating a snapshot (docs/architecture/volumes.md).
 #pragma once
 
+#include <deque>
+
 #include "cluster/membership.h"
 #include "fs/jobs/job_board.h"
 #include "fs/snapshots/manifest_builder.h"
@@ -30,10 +32,25 @@ class SnapshotCreator {
   // After a failure the intent is abandoned, and JobRunner aborts it. Blocks.
   Result<Created> create(const meta::ControlRequest& request, Task& task,
                          std::uint64_t scheduled_hour = 0);
+  // The same for each volume of the request's group. All of these snapshots appear, or none.
+  Result<std::vector<meta::SnapshotInfo>> create_group(const meta::ControlRequest& request,
+                                                       Task& task);
 
  private:
-  Result<StoredJob> put_intent(const meta::ControlRequest& request,
-                               std::optional<JobBoard::Claim>& claim, Task& task);
+  struct Made {
+    Created created;
+    std::set<ArenaNo> arenas;  // in which it may pin further blocks
+  };
+  using Claims = std::deque<JobBoard::Claim>;
+
+  Result<std::vector<Made>> create_each(const meta::ControlRequest& request, meta::Job job,
+                                        Task& task, std::uint64_t scheduled_hour);
+  Result<StoredJob> put_intent(const std::string& name, meta::Job job, Claims& claims, Task& task);
+  // Reserves the number of a group's next snapshot, with a job that releases it after an abort.
+  Result<void> begin_member(const StoredJob& intent, SnapshotId id) const;
+  // Writes the manifest and the pins of the intent's snapshot, for the request's volume.
+  Result<Made> make(const StoredJob& intent, const meta::ControlRequest& request, Task& task,
+                    std::uint64_t scheduled_hour) const;
   // The intent as it is now. Fails if it has been aborted.
   Result<StoredJob> reread(const StoredJob& intent) const;
   Result<void> await_freeze(const StoredJob& intent, Task& task) const;
@@ -41,8 +58,7 @@ class SnapshotCreator {
   // Whether that epoch has in-place marks in the volume. Volume 0 is the whole filesystem.
   Result<bool> has_marks(const NodeName& node, Epoch epoch, VolumeId volume) const;
   Result<StoredJob> fix_revision(StoredJob intent) const;
-  Result<void> mark_ready(const StoredJob& intent, const meta::SnapshotInfo& info,
-                          const std::set<ArenaNo>& arenas) const;
+  Result<void> mark_ready(const StoredJob& intent, const std::vector<Made>& snapshots) const;
 
   const Deps d_;
   const volume::Catalog& catalog_;

@@ -7,9 +7,6 @@ using InPlace = block::Space::InPlace;
 
 constexpr Nanos kRetryPause = 50ms, kLastWritebackPause = 2s;
 
-// A backup stops all volumes, and so does a snapshot of release 0.2, which names none.
-VolumeId volume_of(const StoredJob& intent) { return intent.record.volume.value_or(VolumeId{}); }
-
 }  // namespace
 
 // The coordinator does not wait for a node that joins late, nor for a restarted one that had
@@ -17,7 +14,7 @@ VolumeId volume_of(const StoredJob& intent) { return intent.record.volume.value_
 void SnapshotFollower::start() {
   if (const StoredJob* intent = d_.board.intent()) {
     unfinished_ = intent->record.snapshot;
-    d_.space.restrict_in_place(volume_of(*intent), InPlace::kFrozen);
+    d_.space.restrict_in_place(intent->record.volumes(), InPlace::kFrozen);
     begin_cut(intent->created);
   }
   d_.lifecycle.spawn([this] { run(); });
@@ -68,9 +65,9 @@ Result<void> SnapshotFollower::follow() {
 
   if (!cutting) d_.forced_sync.end();
   if (std::exchange(intent_, intent) != intent && creation) {
-    const VolumeId volume = volume_of(*creation);
-    d_.space.restrict_in_place(volume, InPlace::kEnding);
-    d_.lifecycle.spawn([this, intent, volume] { freeze(intent, volume); });
+    const std::vector<VolumeId> volumes = creation->record.volumes();
+    d_.space.restrict_in_place(volumes, InPlace::kEnding);
+    d_.lifecycle.spawn([this, intent, volumes] { freeze(intent, volumes); });
   }
   ETCFS_CHECK(follow_pins(jobs, creation));
   if (creation && ready) d_.space.withhold_frees(creation->record.reading);
@@ -88,7 +85,7 @@ Result<void> SnapshotFollower::follow() {
     // A read may still use borrowed blocks that its file has lost meanwhile.
     ETCFS_CHECK(d_.space.await_earlier_io());
   }
-  return d_.board.acknowledge(seen_);
+  return d_.board.acknowledge(seen_, d_.access.refusals());
 }
 
 // The pins of a snapshot are loaded before its creation stops protecting the blocks.
@@ -119,7 +116,7 @@ Result<void> SnapshotFollower::follow_pins(std::span<const StoredJob> jobs,
   // The creation was aborted, or it has settled without this node, which is then fenced.
   if (!loaded) ETCFS_CHECK(d_.space.reload_pins({.created = previous}));
   ETCFS_CHECK(d_.space.stop_withholding());
-  d_.space.allow_in_place(intent ? std::optional(volume_of(*intent)) : std::nullopt);
+  d_.space.allow_in_place(intent ? intent->record.volumes() : std::vector<VolumeId>());
   return {};
 }
 
@@ -127,10 +124,10 @@ void SnapshotFollower::begin_cut(Revision intent) {
   const StoredJob* job = d_.board.intent();
   if (!job || job->created != intent || job->record.reading) return;
   cut_for_ = intent;
-  d_.forced_sync.begin(volume_of(*job));
+  d_.forced_sync.begin(job->record.volumes());
 }
 
-void SnapshotFollower::freeze(Revision intent, VolumeId volume) {
+void SnapshotFollower::freeze(Revision intent, const std::vector<VolumeId>& volumes) {
   const auto wanted = [&] { return intent_ == intent && d_.reader.may_wait(); };
   while (d_.space.restoring() && wanted()) rt::sleep_for(kRetryPause);
   // The backlog goes first, so that synchronous writes do not queue behind it.
@@ -141,7 +138,7 @@ void SnapshotFollower::freeze(Revision intent, VolumeId volume) {
        pause = std::min(2 * pause, kLastWritebackPause))
     rt::sleep_for(pause);
   if (!wanted()) return;
-  d_.space.restrict_in_place(volume, InPlace::kFrozen);
+  d_.space.restrict_in_place(volumes, InPlace::kFrozen);
   d_.io.wait_for_writeback();
   while (wanted() && !d_.device.flush()) rt::sleep_for(kRetryPause);
   if (!wanted()) return;

@@ -37,7 +37,7 @@ class SnapshotFollower {
   // Does nothing unless this intent is current and its revision is still to be chosen.
   void begin_cut(Revision intent);
   // Runs in a fiber of its own, because it may wait for a writer that waits for the abort.
-  void freeze(Revision intent, VolumeId volume);
+  void freeze(Revision intent, const std::vector<VolumeId>& volumes);
   Result<void> follow_pins(std::span<const StoredJob> jobs, const StoredJob* intent);
 
   const Deps d_;

@@ -88,6 +88,11 @@ Result<void> JobRunner::attempt(const StoredJob& job) {
   own.owner_epoch = d_.board.new_job().owner_epoch;
   if (!d_.board.is_own(job.record) || (job.kind == JobKind::kLoad && job.modified == job.created))
     return d_.board.commit(job, {.success = {meta::PutOp{d_.board.key(job), meta::encode(own)}}});
+  if (job.record.pending) {  // while its intent exists, the snapshot may yet succeed
+    own.pending = false;
+    return d_.board.commit(job, {.compares = {unchanged(meta::VolumeKeys(d_.keys).intent(), {})},
+                                 .success = {meta::PutOp{d_.board.key(job), meta::encode(own)}}});
+  }
   switch (job.kind) {
     case JobKind::kOwners:
       return d_.owners.work(job);

@@ -7,6 +7,11 @@ namespace {
 
 constexpr Nanos kLockedRecordPause = 20ms;
 
+void set_access(meta::Job& job, const VolumeEditor::Edited& volume, VolumeEditor::Nodes nodes) {
+  if (nodes != VolumeEditor::Nodes::kUnchanged) job.volume = volume.id;
+  job.read_only = volume.record.read_only || nodes == VolumeEditor::Nodes::kRefuseChanges;
+}
+
 }  // namespace
 
 Result<VolumeEditor::Edited> VolumeEditor::read(VolumeId& lineage, Task& task,
@@ -48,8 +53,8 @@ Result<VolumeEditor::Edited> VolumeEditor::edit(VolumeId volume, Task& task,
 }
 
 // After a lost reply the claim ends, so JobRunner removes the job before the next attempt.
-Result<VolumeEditor::Lock> VolumeEditor::lock(VolumeId volume, Task& task, const Edit& edit,
-                                              Nodes nodes) const {
+Result<VolumeEditor::Lock> VolumeEditor::put_lock(VolumeId volume, Task& task, const Edit& edit,
+                                                  Nodes nodes, bool guards_opens) const {
   for (;;) {
     meta::Txn txn;
     ETCFS_TRY(Edited edited, read(volume, task, txn));
@@ -59,15 +64,44 @@ Result<VolumeEditor::Lock> VolumeEditor::lock(VolumeId volume, Task& task, const
     if (std::string after = meta::encode(edited.record); after != before)
       txn.success.emplace_back(meta::PutOp{keys_.volume(id), std::move(after)});
     meta::Job job = d_.board.new_job();
-    if (nodes != Nodes::kUnchanged) job.volume = id;
-    job.read_only = edited.record.read_only || nodes == Nodes::kRefuseChanges;
+    job.guards_opens = guards_opens;
+    set_access(job, edited, nodes);
     txn.success.emplace_back(meta::PutOp{keys_.job(JobKind::kChange, id), meta::encode(job)});
     auto claim = std::make_unique<JobBoard::Claim>(d_.board, JobKind::kChange, id);
     ETCFS_TRY(const auto at, d_.writer.attempt(std::move(txn)));
     if (!at) continue;
     edited.at = *at;
-    return Lock{std::move(edited), std::move(claim)};
+    return Lock{std::move(edited), std::move(claim), *at};
   }
+}
+
+// The nodes' access changes only after the check, so that a refusal has not disturbed any writer.
+Result<void> VolumeEditor::require_unused(Lock& lock, Nodes nodes, Task& task) const {
+  ETCFS_CHECK(await_nodes(lock.at, task));
+  ETCFS_TRY(const auto user, d_.board.find_refusing(lock.at));
+  if (user)
+    return Err(Reason::kBusy, "node " + in_quotes(*user) + " has a file of the volume open");
+  while (nodes != Nodes::kUnchanged) {
+    ETCFS_TRY(auto job, d_.board.read(JobKind::kChange, lock.id));
+    if (!job || job->created != lock.at) return Reason::kFenced;  // another node has taken it over
+    lock.announced = job->modified;
+    if (job->record.volume) break;
+    set_access(job->record, lock, nodes);
+    const Result<void> stored = d_.board.commit(
+        *job, {.success = {meta::PutOp{d_.board.key(*job), meta::encode(job->record)}}});
+    if (!stored && stored.error() != Reason::kConflict) return stored;
+  }
+  return {};
+}
+
+Result<VolumeEditor::Lock> VolumeEditor::lock(VolumeId volume, Task& task, const Edit& edit,
+                                              Nodes nodes, bool if_unused) const {
+  if (!if_unused) return put_lock(volume, task, edit, nodes, /*guards_opens=*/false);
+  ETCFS_TRY(Lock lock, put_lock(volume, task, edit, Nodes::kUnchanged, /*guards_opens=*/true));
+  const Result<void> unused = require_unused(lock, nodes, task);
+  if (unused) return lock;
+  (void)unlock(lock, task);
+  return unused.failure();
 }
 
 Result<void> VolumeEditor::await_nodes(Revision revision, Task& task) const {

@@ -34,6 +34,7 @@ class VolumeEditor {
   // JobRunner ends a lock that is dropped without unlock() or release().
   struct Lock : Edited {
     std::unique_ptr<JobBoard::Claim> claim;
+    Revision announced;  // of the job as the nodes must apply it
   };
   // Whether the nodes refuse changes of the files while the record is locked.
   enum class Nodes {
@@ -41,9 +42,10 @@ class VolumeEditor {
     kAsInRecord,  // as its `read_only` says, once it has been edited
     kRefuseChanges,
   };
-  // The same as edit(), and locks the record in that transaction. `edit` may be null.
-  Result<Lock> lock(VolumeId volume, Task& task, const Edit& edit,
-                    Nodes nodes = Nodes::kUnchanged) const;
+  // The same as edit(), and locks the record in that transaction. `edit` may be null. With
+  // `if_unused` it fails with kBusy while a node has a file open, and else opens wait for the lock.
+  Result<Lock> lock(VolumeId volume, Task& task, const Edit& edit, Nodes nodes = Nodes::kUnchanged,
+                    bool if_unused = false) const;
   // Waits until all nodes act on the jobs of this revision.
   Result<void> await_nodes(Revision revision, Task& task) const;
   // Returns once the nodes apply the record's `read_only`. The lock may have been released.
@@ -60,6 +62,9 @@ class VolumeEditor {
   // The record while it is not locked, and the compares that keep both true. `lineage` may be a
   // number at first.
   Result<Edited> read(VolumeId& lineage, Task& task, meta::Txn& txn) const;
+  Result<Lock> put_lock(VolumeId volume, Task& task, const Edit& edit, Nodes nodes,
+                        bool guards_opens) const;
+  Result<void> require_unused(Lock& lock, Nodes nodes, Task& task) const;
 
   const Deps d_;
   const meta::VolumeKeys& keys_;

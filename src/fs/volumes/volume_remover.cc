@@ -26,11 +26,15 @@ Result<FamilyState*> lock_whole(Attempt& a, Ino directory) {
 // The snapshot of a state that a rollback has replaced since may still succeed.
 Result<bool> VolumeRemover::is_of_lineage(const meta::Job& intent, VolumeId id,
                                           VolumeId lineage) const {
-  const VolumeId of = intent.volume.value_or(id);
-  if (of == id || of == VolumeId{} || lineage == id) return of == id;
-  const auto volume = d_.catalog.volume(of);
-  if (!volume && volume.error() != Reason::kNotFound) return volume.error();
-  return !volume || volume->record.lineage_of(of) == lineage;
+  if (!intent.volume) return true;
+  for (const VolumeId of : intent.volumes()) {
+    if (of == id) return true;
+    if (of == VolumeId{} || lineage == id) continue;
+    const auto volume = d_.catalog.volume(of);
+    if (!volume && volume.error() != Reason::kNotFound) return volume.error();
+    if (!volume || volume->record.lineage_of(of) == lineage) return true;
+  }
+  return false;
 }
 
 Result<VolumeRemover::Snapshots> VolumeRemover::settled_snapshots(VolumeId id, VolumeId lineage,
@@ -52,9 +56,12 @@ Result<VolumeRemover::Snapshots> VolumeRemover::settled_snapshots(VolumeId id, V
 }
 
 // Without the feature, nothing renames or holds a volume, and older nodes do not know the lock.
-Result<VolumeEditor::Lock> VolumeRemover::lock(VolumeId volume, Task& task) const {
+Result<VolumeEditor::Lock> VolumeRemover::lock(const meta::ControlRequest& request,
+                                               Task& task) const {
+  const VolumeId volume = request.volume;
   const Result<void> known = d_.limits.require_feature(meta::kFeatureVolumeChanges);
-  if (known) return d_.editor.lock(volume, task, {});
+  if (known)
+    return d_.editor.lock(volume, task, {}, VolumeEditor::Nodes::kUnchanged, request.if_unused);
   if (known.error() != Reason::kNotSupported) return known.error();
   ETCFS_TRY(auto stored, d_.catalog.volume(volume));
   return VolumeEditor::Lock{{volume, std::move(stored.record)}};
@@ -131,7 +138,7 @@ Result<std::vector<meta::SnapshotInfo>> VolumeRemover::remove_snapshots(VolumeId
 
 Result<void> VolumeRemover::remove(const meta::ControlRequest& request, Task& task,
                                    meta::ControlReply& reply) const {
-  ETCFS_TRY(const VolumeEditor::Lock volume, lock(request.volume, task));
+  ETCFS_TRY(const VolumeEditor::Lock volume, lock(request, task));
   const VolumeId id = volume.id;
   const JobBoard::Claim claim(d_.board, JobKind::kReclaim, id);
   if (const Result<void> removed = remove_entry(request, volume, task); !removed) {

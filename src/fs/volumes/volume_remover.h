@@ -46,7 +46,7 @@ class VolumeRemover {
   };
   Result<Snapshots> settled_snapshots(VolumeId id, VolumeId lineage, Task& task) const;
   Result<bool> is_of_lineage(const meta::Job& intent, VolumeId id, VolumeId lineage) const;
-  Result<VolumeEditor::Lock> lock(VolumeId volume, Task& task) const;
+  Result<VolumeEditor::Lock> lock(const meta::ControlRequest& request, Task& task) const;
   Result<void> check_holds(const std::vector<SnapshotId>& ids, std::set<SnapshotId>& free,
                            Task& task) const;
   Result<void> remove_entry(const meta::ControlRequest& request, const VolumeEditor::Lock& volume,

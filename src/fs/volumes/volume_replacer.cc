@@ -24,7 +24,7 @@ class VolumeReplacer::PreviousState {
                                        .name = name,
                                        .volume = old.id,
                                        .temporary = true};
-    fiber_.start([&d = d_, state = state_, request, locked_at = old.at] {
+    fiber_.start([&d = d_, state = state_, request, locked_at = old.announced] {
       // A change that a node accepted later would be in neither state.
       const Result<void> closed = d.editor.await_nodes(locked_at, state->task);
       state->result.emplace(closed ? d.creator.create(request, state->task) : closed.failure());
@@ -91,7 +91,8 @@ Result<void> VolumeReplacer::replace(const meta::ControlRequest& request, const 
   using Nodes = VolumeEditor::Nodes;
   ETCFS_TRY(const VolumeEditor::Lock old,
             d_.editor.lock(request.volume, task, admit,
-                           request.discard ? Nodes::kUnchanged : Nodes::kRefuseChanges));
+                           request.discard ? Nodes::kUnchanged : Nodes::kRefuseChanges,
+                           request.if_unused));
   const JobBoard::Claim claim(d_.board, JobKind::kReclaim, old.id);
   if (const Result<void> replaced = replace_locked(request, adjust, old, task, reply); !replaced) {
     (void)d_.editor.unlock(old, task);

@@ -8,6 +8,7 @@
 #include "fs/volumes/directory_paths.h"
 #include "fs/volumes/overwrite_settings.h"
 #include "meta/schema/features.h"
+#include "volume/root_files.h"
 
 namespace etcfs::fs {
 namespace {
@@ -20,8 +21,8 @@ bool creates_volume(Op op) {
 
 bool needs_changes(const meta::ControlRequest& request) {
   const Op op = request.operation;
-  return request.read_only || op == Op::kRollbackVolume || op == Op::kRenameVolume ||
-         op == Op::kFlattenVolume;
+  return request.read_only || request.if_unused || op == Op::kRollbackVolume ||
+         op == Op::kRenameVolume || op == Op::kFlattenVolume;
 }
 
 bool names_volume(Op op) {
@@ -30,7 +31,8 @@ bool names_volume(Op op) {
 
 bool takes_snapshot(const meta::ControlRequest& request) {
   const Op op = request.operation;
-  return op == Op::kCreateSnapshot || op == Op::kBeginSending || op == Op::kReceiveSnapshot ||
+  return op == Op::kCreateSnapshot || op == Op::kCreateSnapshotGroup || op == Op::kBeginSending ||
+         op == Op::kReceiveSnapshot ||
          ((op == Op::kRollbackVolume || op == Op::kDemoteVolume) && !request.discard);
 }
 
@@ -99,6 +101,8 @@ Result<void> VolumeService::check(const meta::ControlRequest& request) const {
     ETCFS_CHECK(require(meta::kFeatureVolumeOverwrite));
   if (request.cluster_blocks != 0) ETCFS_CHECK(require(meta::kFeatureClusters));
   if (needs_changes(request)) ETCFS_CHECK(require(meta::kFeatureVolumeChanges));
+  if (request.if_unused) ETCFS_CHECK(require(meta::kFeatureOpenGuard));
+  if (op == Op::kCreateSnapshotGroup) ETCFS_CHECK(require(meta::kFeatureSnapshotGroups));
   if (request.replica || ReplicaService::serves(op))
     for (const std::uint64_t feature : ReplicaService::kFeatures) ETCFS_CHECK(require(feature));
   if (op == Op::kListVolumes || op == Op::kListSnapshots || op == Op::kDescribeReplicas) return {};
@@ -187,6 +191,11 @@ Result<void> VolumeService::dispatch(const meta::ControlRequest& request, Task& 
     case Op::kCreateSnapshot: {
       ETCFS_TRY(meta::SnapshotInfo info, create_snapshot(request, task, temporaries));
       reply.snapshots.push_back(std::move(info));
+      return {};
+    }
+    case Op::kCreateSnapshotGroup: {
+      if (d_.limits.full()) return Reason::kMetadataFull;
+      ETCFS_TRY(reply.snapshots, d_.creator.create_group(request, task));
       return {};
     }
     case Op::kSetOwnerLimit:
@@ -331,11 +340,17 @@ Result<std::vector<meta::VolumeInfo>> VolumeService::list_volumes(
     const meta::ControlRequest& request) const {
   ETCFS_CHECK(d_.stream.sync());
   ETCFS_TRY(const Revision at, d_.catalog.revision());
-  if (request.volume == VolumeId{} && request.name.empty()) return all_volumes(at);
-  Result<meta::VolumeInfo> one = one_volume(request, at);
-  if (one) return std::vector{std::move(*one)};
-  if (one.error() != Reason::kNotFound) return one.error();
-  return std::vector<meta::VolumeInfo>();
+  std::vector<meta::VolumeInfo> volumes;
+  if (request.volume == VolumeId{} && request.name.empty()) {
+    ETCFS_TRY(volumes, all_volumes(at));
+  } else if (Result<meta::VolumeInfo> one = one_volume(request, at)) {
+    volumes.push_back(std::move(*one));
+  } else if (one.error() != Reason::kNotFound) {
+    return one.error();
+  }
+  if (request.with_files)
+    ETCFS_CHECK(volume::add_root_files(d_.catalog, d_.stream.limits().txn_ops, volumes));
+  return volumes;
 }
 
 void VolumeService::annotate(const meta::ControlRequest& request, meta::ControlReply& reply) const {

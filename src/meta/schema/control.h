@@ -27,7 +27,7 @@ enum class ControlOperation : std::uint32_t {
   // volume, keep_snapshots, remove_snapshots -> the volume and the removed snapshots, as they were.
   // The space returns in the background.
   kRemoveVolume = 5,
-  kListVolumes = 6,  // optional volume, or parent and name -> that one, or all
+  kListVolumes = 6,  // optional volume, or parent and name; with_files -> that one, or all
   // volume (0: the whole filesystem), name, label, temporary -> the snapshot. A temporary one is
   // removed when the client's connection ends.
   kCreateSnapshot = 7,
@@ -40,8 +40,9 @@ enum class ControlOperation : std::uint32_t {
   // new number, and the snapshot `name`, which has the previous state. It works on a read-only
   // volume too. The volume keeps its record, even if the new tree exceeds its limits.
   kRollbackVolume = 12,
-  kRenameVolume = 14,   // volume, parent, name -> the volume
-  kFlattenVolume = 15,  // volume -> the volume, once it has no origin
+  kRenameVolume = 14,         // volume, parent, name -> the volume
+  kFlattenVolume = 15,        // volume -> the volume, once it has no origin
+  kCreateSnapshotGroup = 16,  // group, name -> a snapshot of each volume, all of one moment
   // hold, and snapshot or else volume -> that one. Placing a hold twice changes nothing, and a
   // temporary snapshot becomes permanent. Releasing a hold that is not there gives ENOENT.
   kPlaceHold = 20,
@@ -119,9 +120,20 @@ struct ControlRequest {
   bool without_usage = false;  // kSetOwnerLimit need not count the files of a copy
   BlockPart part;
   std::optional<CarriedSnapshot> carried;
+  // A removal or a rollback fails with EBUSY while any node has a file of the volume open.
+  bool if_unused = false;
+  bool with_files = false;  // fills VolumeInfo::root
+  std::vector<VolumeId> group;
 };
 inline constexpr std::uint64_t kAutomaticLimit = UINT64_MAX;
 inline constexpr std::size_t kMaxLabelBytes = 1024;
+
+// The regular files among the first names of a volume's root directory, as they are in etcd.
+struct RootFiles {
+  static constexpr std::size_t kMaxNames = 16;
+  std::vector<std::pair<std::string, std::uint64_t>> sizes;
+  bool more = false;  // it has further names
+};
 
 struct VolumeInfo {
   VolumeId id;
@@ -132,6 +144,7 @@ struct VolumeInfo {
   std::optional<std::string> parent_path;
   std::string waiting_for;             // what delays its removal, if that is known
   std::optional<Overwrite> overwrite;  // its own or the filesystem's. Absent from release 0.2.
+  std::optional<RootFiles> root;
 };
 
 struct SnapshotInfo {

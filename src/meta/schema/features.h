@@ -28,17 +28,19 @@ inline constexpr std::uint64_t kFeatureAdoption = 65536;
 inline constexpr std::uint64_t kFeatureXxh3 = 131072;
 inline constexpr std::uint64_t kFeatureCopySettings = 262144;
 inline constexpr std::uint64_t kFeatureOwnerMetadata = 524288;
+inline constexpr std::uint64_t kFeatureOpenGuard = 1048576;
+inline constexpr std::uint64_t kFeatureSnapshotGroups = 2097152;
 inline constexpr std::uint64_t kKnownFeatures =
     kFeatureAcl | kFeatureInodeFlags | kFeatureStamps | kFeatureVolumes | kFeatureExtentRanges |
     kFeatureFullChunks | kFeatureMetadataQuota | kFeaturePeerChannel | kFeatureVolumeOverwrite |
     kFeatureReplication | kFeatureVolumeChanges | kFeatureRetention | kFeatureOwnerQuota |
     kFeatureChecksums | kFeatureClusters | kFeatureMapRuns | kFeatureAdoption | kFeatureXxh3 |
-    kFeatureCopySettings | kFeatureOwnerMetadata;
+    kFeatureCopySettings | kFeatureOwnerMetadata | kFeatureOpenGuard | kFeatureSnapshotGroups;
 
 // Any of these keeps nodes of release 0.3 out.
-inline constexpr std::uint64_t kFeaturesAfter03 = kFeatureClusters | kFeatureMapRuns |
-                                                  kFeatureAdoption | kFeatureXxh3 |
-                                                  kFeatureCopySettings | kFeatureOwnerMetadata;
+inline constexpr std::uint64_t kFeaturesAfter03 =
+    kFeatureClusters | kFeatureMapRuns | kFeatureAdoption | kFeatureXxh3 | kFeatureCopySettings |
+    kFeatureOwnerMetadata | kFeatureOpenGuard | kFeatureSnapshotGroups;
 
 inline std::vector<std::string_view> feature_names(std::uint64_t bits) {
   std::vector<std::string_view> names;
@@ -62,6 +64,8 @@ inline std::vector<std::string_view> feature_names(std::uint64_t bits) {
   if (bits & kFeatureXxh3) names.emplace_back("xxh3");
   if (bits & kFeatureCopySettings) names.emplace_back("copy-settings");
   if (bits & kFeatureOwnerMetadata) names.emplace_back("owner-metadata");
+  if (bits & kFeatureOpenGuard) names.emplace_back("open-guard");
+  if (bits & kFeatureSnapshotGroups) names.emplace_back("snapshot-groups");
   if (bits & ~kKnownFeatures) names.emplace_back("unknown");
   return names;
 }

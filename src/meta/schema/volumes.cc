@@ -74,6 +74,9 @@ std::string encode(const Job& job) {
   message.set_replaced(job.replaced);
   message.set_partial(job.partial);
   for (const NodeName& node : job.adopters) message.add_adopters(node);
+  message.set_guards_opens(job.guards_opens);
+  message.set_pending(job.pending);
+  for (const VolumeId volume : job.group) message.add_group(volume.v);
   return message.SerializeAsString();
 }
 
@@ -89,6 +92,8 @@ Result<Job> decode_job(std::string_view bytes) {
     for (std::uint32_t n = 0; const std::uint32_t distance : in.arenas().distances())
       arenas->insert(arenas->end(), ArenaNo{n += distance});
   }
+  std::vector<VolumeId> group;
+  for (const std::uint64_t volume : in.group()) group.push_back(VolumeId{volume});
   return Job{in.owner(),
              Epoch{in.owner_epoch()},
              SnapshotId{in.snapshot()},
@@ -102,19 +107,25 @@ Result<Job> decode_job(std::string_view bytes) {
              in.replaced(),
              std::move(arenas),
              in.partial(),
-             {in.adopters().begin(), in.adopters().end()}};
+             {in.adopters().begin(), in.adopters().end()},
+             in.guards_opens(),
+             in.pending(),
+             std::move(group)};
 }
 
 std::string encode(const JobAck& ack) {
   pb::JobAck message;
   message.set_epoch(ack.epoch.v);
   message.set_revision(ack.revision.v);
+  for (const Revision job : ack.refusals) message.add_refusals(job.v);
   return message.SerializeAsString();
 }
 
 Result<JobAck> decode_job_ack(std::string_view bytes) {
   ETCFS_TRY(const pb::JobAck in, parse_message<pb::JobAck>(bytes));
-  return JobAck{Epoch{in.epoch()}, Revision{in.revision()}};
+  JobAck ack{Epoch{in.epoch()}, Revision{in.revision()}};
+  for (const std::int64_t job : in.refusals()) ack.refusals.push_back(Revision{job});
+  return ack;
 }
 
 std::string encode(VolumeFamilies families) {

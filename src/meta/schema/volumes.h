@@ -181,11 +181,20 @@ struct Job {
   std::optional<std::set<ArenaNo>> arenas;
   bool partial = false;
   std::vector<NodeName> adopters;
+  bool guards_opens = false, pending = false;
+  std::vector<VolumeId> group;
+
+  // Those that an intent concerns. Volume 0 is the whole filesystem, which is also what a snapshot
+  // of release 0.2 stops, because it names none.
+  std::vector<VolumeId> volumes() const {
+    return group.empty() ? std::vector{volume.value_or(VolumeId{})} : group;
+  }
 };
 
 struct JobAck {
   Epoch epoch;
   Revision revision;
+  std::vector<Revision> refusals;
 };
 
 // A range of family numbers that a volume owns. No node has taken its last `spare` numbers.

@@ -6,6 +6,24 @@
 namespace etcfs::meta {
 namespace {
 
+// Is added to the operation, because an older daemon would ignore a field and delete the files.
+constexpr std::uint32_t kIfUnused = 1U << 16;
+
+void store_root(pb::ControlReply::RootFiles& out, const RootFiles& root) {
+  out.set_more(root.more);
+  for (const auto& [name, size] : root.sizes) {
+    pb::ControlReply::RootFiles::File& file = *out.add_files();
+    file.set_name(name);
+    file.set_size(size);
+  }
+}
+
+RootFiles load_root(const pb::ControlReply::RootFiles& in) {
+  RootFiles root{.more = in.more()};
+  for (const auto& file : in.files()) root.sizes.emplace_back(file.name(), file.size());
+  return root;
+}
+
 void store_owner(pb::ControlReply::OwnerInfo& out, const OwnerInfo& info) {
   out.set_group(info.owner.kind == Owner::Kind::kGroup);
   out.set_id(info.owner.id);
@@ -29,7 +47,8 @@ Result<OwnerInfo> load_owner(const pb::ControlReply::OwnerInfo& in) {
 
 std::string encode(const ControlRequest& request) {
   pb::ControlRequest out;
-  out.set_operation(static_cast<std::uint32_t>(request.operation));
+  out.set_operation(static_cast<std::uint32_t>(request.operation) |
+                    (request.if_unused ? kIfUnused : 0));
   out.set_parent(request.parent.v);
   out.set_name(request.name);
   out.set_volume(request.volume.v);
@@ -70,6 +89,8 @@ std::string encode(const ControlRequest& request) {
     out.set_carried_created(request.carried->created);
     out.set_carried_hour(request.carried->scheduled_hour);
   }
+  out.set_with_files(request.with_files);
+  for (const VolumeId volume : request.group) out.add_group(volume.v);
   out.set_without_usage(request.without_usage);
   if (request.keep) out.set_keep(*request.keep);
   if (request.min_keep) out.set_min_keep(*request.min_keep);
@@ -80,7 +101,7 @@ std::string encode(const ControlRequest& request) {
 Result<ControlRequest> decode_control_request(std::string_view bytes) {
   ETCFS_TRY(const pb::ControlRequest in, parse_message<pb::ControlRequest>(bytes));
   if (!is_family(in.volume()) || !is_family(in.snapshot())) return Reason::kCorrupt;
-  ControlRequest request{.operation = static_cast<ControlOperation>(in.operation()),
+  ControlRequest request{.operation = static_cast<ControlOperation>(in.operation() & ~kIfUnused),
                          .parent = Ino{in.parent()},
                          .name = in.name(),
                          .volume = VolumeId{in.volume()},
@@ -114,6 +135,12 @@ Result<ControlRequest> decode_control_request(std::string_view bytes) {
   if (in.schedule().has_weekly()) request.weekly = in.schedule().weekly();
   request.part = {Ino{in.part_file()}, in.part_block(), in.part_offset(), in.part_bytes()};
   if (in.has_carried_created()) request.carried = {in.carried_created(), in.carried_hour()};
+  request.if_unused = (in.operation() & kIfUnused) != 0;
+  request.with_files = in.with_files();
+  for (const std::uint64_t volume : in.group()) {
+    if (!is_family(volume)) return Reason::kCorrupt;
+    request.group.push_back(VolumeId{volume});
+  }
   request.without_usage = in.without_usage();
   if (in.has_keep()) request.keep = in.keep();
   if (in.has_min_keep()) request.min_keep = in.min_keep();
@@ -141,6 +168,7 @@ std::string encode(const ControlReply& reply) {
     if (info.parent_path) item.set_parent_path(*info.parent_path);
     item.set_waiting_for(info.waiting_for);
     item.set_overwrite(overwrite_number(info.overwrite));
+    if (info.root) store_root(*item.mutable_root(), *info.root);
   }
   for (const SnapshotInfo& info : reply.snapshots) {
     pb::ControlReply::SnapshotInfo& item = *out.add_snapshots();
@@ -170,6 +198,7 @@ Result<ControlReply> decode_control_reply(std::string_view bytes) {
     ETCFS_TRY(const Amount usage, load(item.usage()));
     reply.volumes.push_back({VolumeId{item.id()}, std::move(record), usage, item.removing()});
     if (item.has_parent_path()) reply.volumes.back().parent_path = item.parent_path();
+    if (item.has_root()) reply.volumes.back().root = load_root(item.root());
     reply.volumes.back().waiting_for = item.waiting_for();
     ETCFS_TRY(reply.volumes.back().overwrite, load_overwrite(item.overwrite()));
   }
