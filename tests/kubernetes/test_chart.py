@@ -144,6 +144,8 @@ class Templates(ChartTest):
                 ({"etcd": {"user": "u"}}, "etcd.passwordSecret"),
                 ({"etcd": {"clientSecret": "s"}}, "serverSecret"),
                 ({"etcd": {"bundled": {"storageClassName": "a"}}}, "that this release provides"),
+                ({"diskStorageClass": {"create": True, "name": "a"}}, "another StorageClass"),
+                ({"diskStorageClass": {"create": True}, "controller": {"enabled": False}}, "needs controller.enabled"),
                 ({"storageClass": {"default": True}}, "etcd.bundled.storageClassName"),
                 ({"storageClass": {"parameters": {"mode": 0o770}}}, "mode"),
                 ({"storageClass": {"parameters": {"inodes": "1M"}}}, "inodes"),
@@ -212,6 +214,15 @@ class Templates(ChartTest):
     def test_an_upgrade_spreads_the_new_controllers(self):
         spec = self.render({})["Deployment/a-controller"]["spec"]["template"]["spec"]
         self.assertEqual(spec["topologySpreadConstraints"][0]["matchLabelKeys"], ["pod-template-hash"])
+
+    def test_the_class_for_disks_has_in_place_volumes_that_cdi_clones(self):
+        self.assertNotIn("StorageClass/a-disks", self.render({"diskStorageClass": None}))
+        objects = self.render({"diskStorageClass": {"create": True}})
+        disks = objects["StorageClass/a-disks"]
+        self.assertEqual((disks["provisioner"], disks["parameters"], disks["allowVolumeExpansion"]),
+                         (objects["StorageClass/a"]["provisioner"], {"overwrite": "in-place"}, True))
+        self.assertEqual(disks["metadata"]["annotations"], {"cdi.kubevirt.io/clone-strategy": "csi-clone",
+                                                            "storageclass.kubevirt.io/is-default-virt-class": "false"})
 
     def test_smallest_release(self):
         objects = self.render({"etcd": {"endpoints": ["e"], "clientSecret": "s"}, "controller": {"enabled": False},

@@ -125,6 +125,13 @@ storageClass:
   parameters: {} # as strings: mode, uid and gid of a new volume's directory; inodes, a limit for each volume; overwrite
   mountOptions: [] # such as ro, nosuid, nodev or noexec
 
+# A second StorageClass, for the disks of KubeVirt's virtual machines: in-place volumes, which CDI clones without a copy.
+diskStorageClass:
+  create: false
+  name: "" # default: RELEASE-disks
+  default: false # for virtual machines only
+  reclaimPolicy: Delete
+
 # Created only with controller.snapshotter.enabled.
 volumeSnapshotClass:
   create: true

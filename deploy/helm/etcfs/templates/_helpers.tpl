@@ -1,6 +1,7 @@
 {{- define "etcfs.driver" }}{{ .Release.Name }}.csi.etcfs.io{{ end }}
 {{- define "etcfs.filesystem" }}{{ .Values.filesystem | default .Release.Name }}{{ end }}
 {{- define "etcfs.storageClass" }}{{ .Values.storageClass.name | default .Release.Name }}{{ end }}
+{{- define "etcfs.diskStorageClass" }}{{ .Values.diskStorageClass.name | default (print .Release.Name "-disks") }}{{ end }}
 {{- define "etcfs.hostDir" }}{{ clean .Values.hostDir }}/{{ .Release.Name }}{{ end }}
 {{- define "etcfs.devicePath" }}{{ .Values.device.hostPath | default "/device/disk" }}{{ end }}
 {{- define "etcfs.etcdDomain" }}{{ .Release.Name }}-etcd.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}{{ end }}
