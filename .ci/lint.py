@@ -15,7 +15,7 @@ import sys
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
-LANGUAGES = {".cc": "c++", ".c": "c++", ".h": "c++", ".py": "python", ".sh": "shell"}
+LANGUAGES = {".cc": "c++", ".c": "c++", ".h": "c++", ".py": "python", ".sh": "shell", ".pm": "perl"}
 
 
 def project_files() -> list[Path]:
@@ -37,6 +37,8 @@ def language(path: Path) -> str | None:
         first_line = file.readline(200)
     if re.match(rb"#!.*\bpython", first_line):
         return "python"
+    if re.match(rb"#!.*\bperl", first_line):
+        return "perl"
     return "shell" if re.match(rb"#!.*\b(ba)?sh\b", first_line) else None
 
 
@@ -69,12 +71,13 @@ def clang_tidy_command(batch: list[Path], header_filter: str) -> list[str]:
 
 
 def commands_for(files: list[Path]) -> list[list[str]]:
-    cxx, python, shell, rules = ([path for path in files if language(path) == wanted]
-                                 for wanted in ("c++", "python", "shell", "prometheus"))
+    cxx, python, shell, perl, rules = ([path for path in files if language(path) == wanted]
+                                       for wanted in ("c++", "python", "shell", "perl", "prometheus"))
     linters = [
         (["clang-format", "--dry-run", "-Werror"], cxx),
         (["flake8"], python),
         (["shellcheck"], shell),
+        (["perlcritic", "--quiet"], perl),
         (["promtool", "check", "rules", "--lint-fatal"], rules),
         (["mypy", "--strict", "--allow-untyped-calls", "--follow-imports=silent", "--scripts-are-modules",
           "--cache-dir=.cache/mypy"], [path for path in python if not is_test(path)]),

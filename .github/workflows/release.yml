@@ -65,7 +65,7 @@ jobs:
           gpg --batch --import <<<"$SIGNING_KEY"
           unset SIGNING_KEY
           key=$(gpg --with-colons --list-secret-keys | awk -F: '$1 == "fpr" && !found++ { print $10 }')
-          ./dev package deb rpm tarball repository --arch amd64,arm64 --version "${GITHUB_REF_NAME#v}" --key "$key"
+          ./dev package deb rpm tarball proxmox repository --arch amd64,arm64 --version "${GITHUB_REF_NAME#v}" --key "$key"
       - name: Collect the libraries' sources and the chart
         run: |
           packaging/make-sources "dist/etcfs-${GITHUB_REF_NAME#v}-library-sources.tar" dist/etcfs_*.deb

@@ -58,9 +58,9 @@ class Arm64(Case):
         self.assertCountEqual([re.search(r"[^._]+(_64)?(?=.(deb|rpm)$)", name)[0] for name in etcds],
                               ["amd64", "arm64", "x86_64", "aarch64"])
         self.assertCountEqual(re.findall(r" (\S+)", (self.output / "SHA256SUMS").read_text()),
-                              debs + rpms + tarballs + etcds)
+                              [*debs, *rpms, *tarballs, *etcds, f"etcfs-proxmox_{version}_all.deb"])
         index = (self.output / "repository/apt/Packages").read_text()
-        self.assertCountEqual(re.findall("Architecture: (.*)", index), ["amd64", "arm64"] * 2)
+        self.assertCountEqual(re.findall("Architecture: (.*)", index), ["amd64", "arm64"] * 2 + ["all"])
         index = gzip.decompress(next(self.output.glob("repository/dnf/repodata/*primary.xml.gz")).read_bytes())
         self.assertCountEqual(re.findall(b"<arch>(.*)</arch>", index), [b"x86_64", b"aarch64"] * 2)
 

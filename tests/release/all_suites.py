@@ -20,7 +20,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 TOP = Path(__file__).resolve().parents[2]
-EXTERNAL = ("pjdfstest", "xfstests")
+EXTERNAL = {"pjdfstest": "a built checkout of pjdfstest", "xfstests": "a built checkout of xfstests",
+            "proxmox": "a directory with checkouts of pve-storage and pve-common"}
 Command = list[str] | None  # None: an external suite without a checkout
 
 
@@ -37,6 +38,9 @@ def suites(checkouts: dict[str, Path | None]) -> dict[str, Command]:
     found["package-extras"] = [*found["package"], "arm64", "workflow"]
     for name, checkout in checkouts.items():
         found[name] = [f"tests/external/{name}", str(checkout.resolve())] if checkout else None
+    if proxmox := checkouts.get("proxmox"):
+        found["proxmox"] = ["./dev", "suite", "proxmox",
+                            *(str(proxmox.resolve() / name) for name in ("pve-storage", "pve-common"))]
     soak = ["./dev", "suite", "soak"]
     return {**found,
             "soak": [*soak, "7200"],
@@ -151,8 +155,8 @@ def parse_arguments() -> tuple[argparse.Namespace, dict[str, Command]]:
     parser = argparse.ArgumentParser(prog="./dev suite all", description=__doc__)
     add = parser.add_argument
     add("names", nargs="*", metavar="NAME", help=f"{', '.join(suites(dict.fromkeys(EXTERNAL)))} (default: all)")
-    for name in EXTERNAL:
-        add(f"--{name}", type=Path, metavar="DIR", help=f"a built checkout of {name}")
+    for name, checkout_help in EXTERNAL.items():
+        add(f"--{name}", type=Path, metavar="DIR", help=checkout_help)
     add("--output", type=Path, default=TOP / "build/suites", metavar="DIR", help="default: build/suites")
     add("--table", action="store_true", help="run nothing, and only print the table")
     arguments = parser.parse_intermixed_args()

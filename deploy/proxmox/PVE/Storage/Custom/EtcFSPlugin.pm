@@ -1,0 +1,324 @@
+# The Proxmox VE storage type "etcfs" (docs/proxmox.md). The disk 100/vm-100-disk-0.raw is the file disk.raw in the
+# volume PATH/disks/vm-100-disk-0.raw. All other content is plain files, which the base class manages.
+#
+# Proxmox can end any method between two steps. Each leaves a state that list_images() shows, and can be repeated.
+package PVE::Storage::Custom::EtcFSPlugin;
+
+use strict;
+use warnings;
+
+use Fcntl qw(O_CREAT O_RDONLY O_WRONLY);
+use File::Path qw(make_path);
+use IO::Handle;
+use List::Util qw(any first min);
+use Time::Local qw(timegm);
+
+use PVE::Storage::Custom::EtcFS::Control qw(etcfsctl mountpoint_of run_program);
+
+use parent 'PVE::Storage::DirPlugin';
+
+my $NEWEST_TESTED_API = 15;
+my $PROBE_SECONDS = 1.7;    # Proxmox expects a storage's status within 2 s
+my $LISTING_SECONDS = 20;
+my $TEMPLATE_SNAPSHOT = '__base__';
+my $DISK_NAME = qr{((?:vm|base)-(\d+)-[\w.-]+[.](raw|qcow2))}ax;    # captures the name, its owner and its format
+
+# Proxmox refuses a higher number than its own, and warns of a lower one.
+sub api { return min(PVE::Storage::APIVER(), $NEWEST_TESTED_API); }
+sub type { return 'etcfs'; }
+sub properties { return {}; }
+
+sub plugindata {
+    return {
+        content => [
+            +{ map { $_ => 1 } qw(images rootdir iso vztmpl backup snippets import none) },
+            { images => 1, rootdir => 1 },
+        ],
+        format => [{ raw => 1 }, 'raw'],
+        'sensitive-properties' => {},
+    };
+}
+
+sub options {
+    return {
+        path => { fixed => 1 },
+        map { $_ => { optional => 1 } } qw(bwlimit content disable format max-protected-backups nodes prune-backups shared),
+    };
+}
+
+sub check_config {
+    my ($class, $storeid, $config, $create, @rest) = @_;
+    my $checked = $class->SUPER::check_config($storeid, $config, $create, @rest);
+    $checked->{shared} = 1 if $create || exists($checked->{shared});
+    return $checked;
+}
+
+# --- Names and paths
+
+sub disks_directory {
+    my ($scfg) = @_;
+    my ($path) = $scfg->{path} =~ m{^(/[\w/.@-]+)\z}ax or die "'$scfg->{path}' is not a usable path\n";
+    return "$path/disks";
+}
+
+# Returns the disk's name, owner and format. All disks share a directory, so the name must have the right owner.
+sub parse_disk {
+    my ($volname) = @_;
+    my ($owner, $name, $vmid, $format) = $volname =~ m{^(\d+)/$DISK_NAME\z}ax;
+    return ($name, $vmid, $format) if defined($name) && $owner eq $vmid;
+    die "'$volname' is not the name of a disk, such as 100/vm-100-disk-0.raw\n";
+}
+
+sub volume_path {
+    my ($scfg, $volname) = @_;
+    return disks_directory($scfg) . '/' . (parse_disk($volname))[0];
+}
+
+sub snapshot_name {
+    my ($snap) = @_;
+    my ($name) = $snap =~ m{^(\w[\w.-]*)\z}ax or die "'$snap' is not the name of a snapshot\n";
+    return $name;
+}
+
+sub snapshot_path {
+    my ($scfg, $volname, $snap) = @_;
+    return volume_path($scfg, $volname) . '/.snapshots/' . snapshot_name($snap);
+}
+
+sub is_disk {
+    my ($class, $volname) = @_;
+    return ($class->parse_volname($volname))[0] eq 'images';
+}
+
+sub filesystem_path {
+    my ($class, $scfg, $volname, $snap) = @_;
+    return $class->SUPER::filesystem_path($scfg, $volname, $snap) if !$class->is_disk($volname);
+    my (undef, $vmid, $format) = parse_disk($volname);
+    my $path = (defined($snap) ? snapshot_path($scfg, $volname, $snap) : volume_path($scfg, $volname)) . "/disk.$format";
+    return wantarray ? ($path, $vmid, 'images') : $path;
+}
+
+# An error must not pass for a missing disk or snapshot.
+sub path_exists {
+    my ($path) = @_;
+    return 1 if -e $path;
+    return 0 if $!{ENOENT};
+    die "cannot look up '$path': $!\n";
+}
+
+# --- The storage
+
+# The mount answers statfs(2) even without etcd, so this asks for something that it must read there.
+sub check_connection {
+    my ($class, $storeid, $scfg) = @_;
+    etcfsctl([qw(volume list)], [mountpoint_of(disks_directory($scfg))], $PROBE_SECONDS);
+    return 1;
+}
+
+sub activate_storage {
+    my ($class, $storeid, $scfg, $cache) = @_;
+    mountpoint_of(disks_directory($scfg));    # or else the directories would be made on the host's own disk
+    make_path(disks_directory($scfg));
+    return $class->SUPER::activate_storage($storeid, $scfg, $cache);
+}
+
+# --- Listing. It reads etcd, and takes no lock from a guest.
+
+sub describe_disk {
+    my ($storeid, $volume) = @_;
+    my ($name, $vmid, $format) = $volume->{name} =~ m{^$DISK_NAME\z}x or return;
+    my $image = first { $_->{name} eq "disk.$format" } @{ $volume->{files} };
+    my ($size, $used) = map { m{^(\d+)\z}ax } $image ? $image->{size_bytes} : 0, $volume->{used_bytes};
+    my ($year, $month, @rest) = $volume->{created} =~ m{(\d+)}agx;
+    return {
+        volid => "$storeid:$vmid/$name",
+        vmid => $vmid,
+        format => $format,
+        size => $size + 0,
+        used => $used + 0,
+        ctime => timegm(reverse(@rest), $month - 1, $year),
+    };
+}
+
+sub list_images {
+    my ($class, $storeid, $scfg, $vmid, $vollist, $cache) = @_;
+    my $directory = disks_directory($scfg);
+    my $volumes = etcfsctl([qw(volume list --files)], [$directory], $LISTING_SECONDS)->{volumes};
+    my $inode = (stat($directory))[1] // die "cannot look up '$directory': $!\n";
+    my @disks = map { describe_disk($storeid, $_) } grep { $_->{parent_inode} == $inode && !$_->{removing} } @$volumes;
+    my %wanted = map { $_ => 1 } @{ $vollist // [] };
+    return [grep { $vollist ? $wanted{ $_->{volid} } : !defined($vmid) || $_->{vmid} eq $vmid } @disks];
+}
+
+sub volume_size_info {
+    my ($class, $scfg, $storeid, $volname, $timeout) = @_;
+    return $class->SUPER::volume_size_info($scfg, $storeid, $volname, $timeout)
+        if !$class->is_disk($volname) || (parse_disk($volname))[2] ne 'raw';
+    my $operands = [disks_directory($scfg), (parse_disk($volname))[0]];
+    my $disk = describe_disk($storeid, etcfsctl([qw(volume list --files)], $operands, $LISTING_SECONDS)->{volumes}->[0]);
+    return wantarray ? (@{$disk}{qw(size format used parent ctime)}) : $disk->{size};
+}
+
+# --- Disks
+
+# Makes an image durable. With $bytes, it first creates the image or enlarges it.
+sub sync_image {
+    my ($path, $bytes) = @_;
+    sysopen(my $image, $path, $bytes ? O_WRONLY | O_CREAT : O_RDONLY, oct('640')) or die "cannot open '$path': $!\n";
+    if ($bytes) {
+        die "'$path' is larger than $bytes bytes, and a disk cannot shrink\n" if -s $image > $bytes;
+        truncate($image, $bytes) or die "cannot resize '$path': $!\n";
+    }
+    $image->sync() or die "cannot sync '$path': $!\n";
+    close($image) or die "cannot close '$path': $!\n";
+    return;
+}
+
+sub whole_number {
+    my ($text) = @_;
+    my ($number) = $text =~ m{^([1-9]\d*)(?:[.]\d+)?\z}ax or die "'$text' is not a size\n";
+    return $number;
+}
+
+sub alloc_image {
+    my ($class, $storeid, $scfg, $vmid, $fmt, $name, $kib) = @_;
+    # On a storage with a path, Proxmox asks for a cloud-init drive in qcow2 whatever formats the storage offers.
+    die "EtcFS stores disks in the format raw, not $fmt; a container's disk needs a size\n"
+        if $fmt ne 'raw' && ($name // '') ne "vm-$vmid-cloudinit.qcow2";
+    my $volname = "$vmid/" . ($name || $class->find_free_diskname($storeid, $scfg, $vmid, $fmt, 1));
+    die "the name '$name' must end with '.$fmt'\n" if (parse_disk($volname))[2] ne $fmt;
+    my ($volume, $bytes) = (volume_path($scfg, $volname), whole_number($kib) * 1024);
+    my $path = $class->filesystem_path($scfg, $volname);
+
+    # An interrupted run leaves a volume whose image is missing or empty. A size limit would give the guest EDQUOT.
+    die "the disk '$volname' exists\n" if path_exists($path) && -s _;
+    etcfsctl([qw(volume create --overwrite in-place)], [$volume]) if !path_exists($volume);
+    my $made = eval {
+        run_program([qw(qemu-img create -f qcow2), $path, $bytes]) if $fmt eq 'qcow2';
+        sync_image($path, $fmt eq 'raw' ? $bytes : undef);
+        1;
+    };
+    return $volname if $made;
+    chomp(my $cause = $@);
+    $class->free_image($storeid, $scfg, $volname);
+    die "$cause\n";
+}
+
+sub free_image {
+    my ($class, $storeid, $scfg, $volname, @rest) = @_;
+    return $class->SUPER::free_image($storeid, $scfg, $volname, @rest) if !$class->is_disk($volname);
+    my $volume = volume_path($scfg, $volname);
+    etcfsctl([qw(volume remove --force --yes --if-unused)], [$volume]) if path_exists($volume);
+    return;
+}
+
+sub volume_resize {
+    my ($class, $scfg, $storeid, $volname, $bytes, $running, $snap) = @_;
+    die "a snapshot cannot be resized\n" if defined($snap);
+    die "only a raw disk can be resized\n" if (parse_disk($volname))[2] ne 'raw';
+    return 1 if $running;    # QEMU enlarges the file
+    my $path = $class->filesystem_path($scfg, $volname);
+    die "the disk '$volname' does not exist\n" if !path_exists($path);
+    sync_image($path, whole_number($bytes));
+    return;
+}
+
+sub volume_import {
+    my ($class, $scfg, @rest) = @_;
+    my $volid = $class->SUPER::volume_import($scfg, @rest);    # it copies without a sync
+    sync_image(scalar($class->filesystem_path($scfg, $volid =~ s{^[^:]+:}{}rx)));
+    return $volid;
+}
+
+# An interrupted run may have made the change already.
+sub rename_disk {
+    my ($scfg, $old, $new) = @_;
+    die "'$new' must have the format of '$old'\n" if (parse_disk($old))[2] ne (parse_disk($new))[2];
+    my ($from, $to) = map { volume_path($scfg, $_) } $old, $new;
+    etcfsctl([qw(volume rename)], [$from, $to]) if path_exists($from) || !path_exists($to);
+    return;
+}
+
+sub rename_volume {
+    my ($class, $scfg, $storeid, $volname, $vmid, $name) = @_;
+    $name ||= $class->find_free_diskname($storeid, $scfg, $vmid, (parse_disk($volname))[2], 1);
+    rename_disk($scfg, $volname, "$vmid/$name");
+    return "$storeid:$vmid/$name";
+}
+
+# --- Snapshots
+
+sub volume_snapshot {
+    my ($class, $scfg, $storeid, $volname, $snap) = @_;
+    etcfsctl([qw(snapshot create)], [volume_path($scfg, $volname), snapshot_name($snap)]);
+    return;
+}
+
+sub volume_snapshot_delete {
+    my ($class, $scfg, $storeid, $volname, $snap) = @_;
+    my $snapshot = snapshot_path($scfg, $volname, $snap);
+    etcfsctl([qw(snapshot remove)], [$snapshot]) if path_exists($snapshot);
+    return;
+}
+
+# Proxmox asks this for all disks of a guest before it changes the first one.
+sub volume_rollback_is_possible {
+    my ($class, $scfg, $storeid, $volname, $snap) = @_;
+    etcfsctl([qw(volume rollback --discard --dry-run)], [volume_path($scfg, $volname), snapshot_name($snap)]);
+    return 1;
+}
+
+sub volume_snapshot_rollback {
+    my ($class, $scfg, $storeid, $volname, $snap) = @_;
+    etcfsctl([qw(volume rollback --discard --yes --if-unused)], [volume_path($scfg, $volname), snapshot_name($snap)]);
+    return;
+}
+
+sub volume_snapshot_needs_fsfreeze { return 1; }    # a container's ext4 has its own cache
+sub volume_qemu_snapshot_method { return 'storage'; }
+
+# --- Templates and linked clones. A clone keeps the blocks that it borrows, so its name does not mention its template.
+
+sub create_base {
+    my ($class, $storeid, $scfg, $volname) = @_;
+    my $base = $volname =~ s{/vm-}{/base-}rx;
+    die "'$volname' is a template already\n" if $base eq $volname;
+    if (path_exists(volume_path($scfg, $volname))) {
+        $class->volume_snapshot_delete($scfg, $storeid, $volname, $TEMPLATE_SNAPSHOT);    # of an interrupted run
+        $class->volume_snapshot($scfg, $storeid, $volname, $TEMPLATE_SNAPSHOT);
+    }
+    rename_disk($scfg, $volname, $base);
+    etcfsctl([qw(volume set --read-only)], [volume_path($scfg, $base)]);
+    return $base;
+}
+
+sub clone_image {
+    my ($class, $scfg, $storeid, $volname, $vmid, $snap) = @_;
+    my ($name, undef, $format) = parse_disk($volname);
+    # An imported template has no snapshot, and is cloned like a live disk.
+    $snap ||= $TEMPLATE_SNAPSHOT if $name =~ m{^base-}x && path_exists(snapshot_path($scfg, $volname, $TEMPLATE_SNAPSHOT));
+    my $clone = "$vmid/" . $class->find_free_diskname($storeid, $scfg, $vmid, $format, 1);
+    my $origin = $snap ? snapshot_path($scfg, $volname, $snap) : volume_path($scfg, $volname);
+    etcfsctl([qw(volume clone --keep-settings)], [$origin, volume_path($scfg, $clone)]);
+    return $clone;
+}
+
+sub volume_has_feature {
+    my ($class, $scfg, $feature, $storeid, $volname, $snap, $running, $opts) = @_;
+    return $class->SUPER::volume_has_feature($scfg, $feature, $storeid, $volname, $snap, $running, $opts)
+        if !$class->is_disk($volname);
+    my $is_template = ($class->parse_volname($volname))[5];
+    my $formats = $opts->{valid_target_formats} // ['raw'];
+    my %offered = (
+        snapshot => !$is_template,
+        copy => 1,
+        sparseinit => !$snap,
+        template => !$snap && !$is_template,
+        rename => !$snap && !$is_template,
+        # Proxmox clones one disk after the other, and those of a running guest would not match.
+        clone => ($snap || $is_template || !$running) && (any { $_ eq 'raw' } @$formats),
+    );
+    return $offered{$feature} ? 1 : 0;
+}
+
+1;
