@@ -20,6 +20,7 @@
 #include "block/identity.h"
 #include "block/uring_fallback.h"
 #include "block/uring_files.h"
+#include "rt/device_queue.h"
 #include "rt/rt.h"
 #include "rt/wait_account.h"
 
@@ -252,7 +253,7 @@ void UringDevice::Impl::complete(Transfer& t, int res) {
       return queue(t);
     }
   }
-  --in_flight;
+  rt::note_device_queue(runtime, --in_flight);
   slot_free.notify_one();
   if (--request.pending == 0 && request.fiber) runtime.unpark(request.fiber);
 }
@@ -290,7 +291,7 @@ Result<void> UringDevice::Impl::run(std::span<Transfer> transfers, Time not_afte
     }
     if (request.error != 0 || request.late) break;
     t.request = &request;
-    ++in_flight;
+    rt::note_device_queue(runtime, ++in_flight);
     ++request.pending;
     queue(t);
   }

@@ -1,5 +1,6 @@
 #include "fuse/session.h"
 
+#include <fcntl.h>
 #include <signal.h>
 #include <sys/uio.h>
 #include <unistd.h>
@@ -18,6 +19,7 @@
 #include "fuse/init.h"
 #include "fuse/notifier.h"
 #include "fuse/ops.h"
+#include "fuse/protocol.h"
 #include "fuse/raw_ops.h"
 #include "fuse/session_impl.h"
 #include "fuse/tracking/request_tracker.h"
@@ -40,6 +42,11 @@ void touch_pages(std::span<std::byte> memory) {
   volatile std::byte* const bytes = memory.data();
   for (std::size_t at = 0; at < memory.size(); at += kSmallestPage) bytes[at] = bytes[at];
   bytes[memory.size() - 1] = bytes[memory.size() - 1];
+}
+
+bool is_direct_io(const fuse_in_header& header) {
+  if (header.opcode == FUSE_READ) return fuse::argument<fuse_read_in>(header).flags & O_DIRECT;
+  return header.opcode == FUSE_WRITE && (fuse::argument<fuse_write_in>(header).flags & O_DIRECT);
 }
 
 void log_libfuse(fuse_log_level level, const char* format, va_list args) {
@@ -252,6 +259,7 @@ void Session::Impl::work() {
     }
     if (served > 0) more_hint = kHintAfterHit;
     readers--;
+    await_turn(buffer);
     serve(buffer, bytes);
     readers++;
     served++;
@@ -266,6 +274,19 @@ void Session::Impl::work() {
     }
   }
   release(buffer);
+}
+
+// A read that is not alone always waits, because those of one turn reach the device together.
+void Session::Impl::await_turn(const RequestBuffer& buffer) {
+  const fuse_in_header& header = buffer.slot.header();
+  const bool contended = fair_share.note(header.nodeid);
+  if (!is_direct_io(header)) return;
+  const bool deep = header.opcode == FUSE_READ && handling > 0;
+  if (!deep && !fair_share.has_waiters() && !(contended && more_hint > 0)) return;
+  block::Buffer* const payload = written;
+  wake_reader();
+  fair_share.wait_for_turn(header.nodeid);
+  written = payload;
 }
 
 void Session::Impl::serve(RequestBuffer& request, std::size_t bytes) {

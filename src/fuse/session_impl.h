@@ -17,6 +17,7 @@
 #include "fuse/caller_info.h"
 #include "fuse/kill_watch.h"
 #include "fuse/ops.h"
+#include "fuse/fair_share.h"
 #include "fuse/recovery/request_journal.h"
 #include "fuse/session.h"
 
@@ -53,6 +54,7 @@ struct Session::Impl : Context {
   Got read_request(RequestBuffer& buffer, std::size_t& bytes);
   bool stage_payload(RequestBuffer& buffer);
   ssize_t read_staged(RequestBuffer& buffer);
+  void await_turn(const RequestBuffer& buffer);
   void serve(RequestBuffer& buffer, std::size_t bytes);
   void handle(RequestBuffer& buffer, std::size_t bytes);
   bool answer_refusal(const fuse_in_header& header);
@@ -74,6 +76,7 @@ struct Session::Impl : Context {
   const SessionOptions options;
   std::optional<RequestJournal> journal;  // from start() on
   rt::Group group;
+  FairShare fair_share{group};
   fuse_session* session = nullptr;
   int fd = -1;
   std::function<void()> on_gone;

@@ -31,7 +31,7 @@ BusyPoll::~BusyPoll() {
 }
 
 Nanos BusyPoll::patience(Time now) {
-  return limit_ > Nanos::zero() && !crowded(now) ? limit_ : Nanos::zero();
+  return limit_ > Nanos::zero() && !deep_queue_ && !crowded(now) ? limit_ : Nanos::zero();
 }
 
 void BusyPoll::slept(Nanos idle) {

@@ -25,11 +25,15 @@ class BusyPoll {
 
   Nanos patience(Time now);  // there is nothing to do: so long to look; 0: sleep at once
   void slept(Nanos idle);  // the loop has slept; so long there was nothing to do, looking included
+  // See device_queue.h.
+  void note_device_queue(unsigned requests) { deep_queue_ = requests >= kDeepQueue; }
 
  private:
+  static constexpr unsigned kDeepQueue = 2;
+
   bool crowded(Time now);
 
-  bool useful_ = false;
+  bool useful_ = false, deep_queue_ = false;
   int load_fd_ = -1;
   unsigned cpus_;
   Nanos limit_{0};

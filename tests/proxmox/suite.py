@@ -80,7 +80,7 @@ class Guests(GuestCase):
                     clone = two("vdisk_clone", disk, 101, "second")
                     two("volume_snapshot_delete", disk, "second", 1)
                     self.assertIn("lock", run(["qemu-img", "resize", "-f", "raw", two.image(disk), "1G"],
-                                              check=False).stderr)
+                                              check=False).stdout)
                 self.assertEqual(1, one("volume_resize", disk, 2 * DISK_MIB * MIB, 1))
                 guest.command(f"truncate {2 * DISK_MIB}M")
                 self.eventually(2 * DISK_MIB * MIB, lambda: two.sizes(100)[disk])
@@ -161,9 +161,10 @@ class Guests(GuestCase):
         for name in ("iso/debian.iso", backup):
             one.image(f"san:{name}").write_text("data")
         self.assertEqual(["san:iso/debian.iso"], [item["volid"] for item in two("volume_list", "san", None, "iso")])
-        two("update_volume_attribute", f"san:{backup}", "protected", 1)
+        mark = Path(f"{two.image(f'san:{backup}')}.protected")
+        mark.touch()
         self.fails("protected", one, "vdisk_free", f"san:{backup}")
-        two("update_volume_attribute", f"san:{backup}", "protected", 0)
+        mark.unlink()
         for name in ("iso/debian.iso", backup):
             one("vdisk_free", f"san:{name}")
 

@@ -75,11 +75,12 @@ bool BufferedData::moving(std::uint64_t block, std::uint64_t& end) const {
 }
 
 bool BufferedData::dirty_while_moving() const {
-  if (sets_.empty()) return false;
-  for (const auto& [first, segment] : dirty_)
-    for (std::uint64_t b = first, end = 0; b < segment.end(); b = end) {
-      end = segment.end();
-      if (moving(b, end)) return true;
+  for (const WriteSet& set : sets_)
+    for (const auto& [first, segment] : set.segments) {
+      if (!segment.moves) continue;
+      const auto after = dirty_.lower_bound(segment.end());
+      if (after != dirty_.begin() && std::prev(after)->second.end() > first && segment.blocks > 0)
+        return true;
     }
   return false;
 }
