@@ -2,6 +2,7 @@
 #include <fcntl.h>
 
 #include "fs/filesystem.h"
+#include "fs/open/own_open.h"
 #include "sim/volumes/file_ops.h"
 #include "sim/volumes/scene.h"
 
@@ -24,9 +25,9 @@ Ino first_file(Scene& s, Host& host) {
 }
 
 // Returns an errno. The file stays open for so long.
-int open_for(Host& host, Ino file, Nanos time) {
+int open_for(Host& host, Ino file, Nanos time, int flags = O_RDWR) {
   const Result<void> done = host.run("open", [&](fs::Filesystem& fs) -> Result<void> {
-    ETCFS_TRY(const fs::OpenReply opened, fs.open({}, file, O_RDWR));
+    ETCFS_TRY(const fs::OpenReply opened, fs.open({}, file, flags));
     rt::sleep_for(time);
     return fs.release(file, opened.handle, 0);
   });
@@ -67,6 +68,20 @@ TEST(OpenGuard, AnOpenAfterTheCheckWaitsAndFails) {
     rt::sleep_for(300ms);
     removing.open();
     EXPECT_EQ(s.join(user), ESTALE);
+    s.ok(s.join(removal));
+    s.volume.doomed = true;
+  });
+}
+
+TEST(OpenGuard, TheDaemonsOwnOpenDoesNotWait) {
+  play({}, [](Scene& s) {
+    const Ino file = first_file(s, s.b);
+    s.ok(open_for(s.b, file, 0s));
+    const Barrier removing(s.a, Barrier::kBeforeWrite, s.keys.jobs(meta::JobKind::kReclaim));
+    const auto removal = s.begin([&] { return remove_if_unused(s, s.a); });
+    removing.await(s);
+    s.ok(open_for(s.b, file, 0s, O_RDONLY | fs::kOpenByDaemon));
+    removing.open();
     s.ok(s.join(removal));
     s.volume.doomed = true;
   });

@@ -5,6 +5,7 @@
 #include <utility>
 
 #include "base/log.h"
+#include "fs/open/own_open.h"
 #include "fs/volume_components.h"
 #include "meta/schema/features.h"
 
@@ -306,7 +307,9 @@ Result<Filesystem::Created> Filesystem::tmpfile(const Caller& caller, Ino parent
 
 Result<OpenReply> Filesystem::open(const Caller& caller, Ino ino, int open_flags) {
   if (open_flags & O_TRUNC) note_author(*impl_);
-  return volumes_->open_guard.admit(ino, [&] { return tree_of(ino).open(caller, ino, open_flags); });
+  const auto open = [&] { return tree_of(ino).open(caller, ino, open_flags & ~kOpenByDaemon); };
+  // A snapshot may wait for the daemon's open, and the guard for that snapshot.
+  return open_flags & kOpenByDaemon ? open() : volumes_->open_guard.admit(ino, open);
 }
 
 Result<ReadReply> Filesystem::read(Ino ino, Handle handle, std::uint64_t offset, std::size_t size,

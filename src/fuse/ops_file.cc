@@ -6,6 +6,8 @@
 #include <cstring>
 
 #include "base/metrics.h"
+#include "fs/open/own_open.h"
+#include "fuse/kernel_size.h"
 #include "fuse/ops.h"
 #include "fuse/reply.h"
 #include "fuse/request.h"
@@ -45,7 +47,8 @@ void open(fuse_req_t r, fuse_ino_t node, fuse_file_info*) {
   Request req(r);
   const Ino ino = to_ino(node);
   const auto& in = req.arg<fuse_open_in>();
-  Result<fs::OpenReply> open = req.fs().open(req.caller(), ino, static_cast<int>(in.flags));
+  const int own = is_own_question(req.caller().pid) ? fs::kOpenByDaemon : 0;
+  Result<fs::OpenReply> open = req.fs().open(req.caller(), ino, static_cast<int>(in.flags) | own);
   if (!open) return req.error(open.error());
   fuse_open_out out = to_open_out(*open);
   if (!needs_flush(r, in.flags)) out.open_flags |= FOPEN_NOFLUSH;

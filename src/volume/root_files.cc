@@ -9,20 +9,21 @@ namespace {
 
 constexpr std::size_t kReadsPerVolume = 3, kVolumesPerRead = 16;
 
-// `inodes` has the first ones that were created in the directory.
+// `inodes` has the first ones that were created in the directory. Damaged records are left out, so
+// that they do not hide the other volumes.
 Result<meta::RootFiles> root_files_of(const Catalog& catalog, const meta::RangeReply& entries,
                                       const meta::RangeReply& inodes, std::size_t prefix_bytes) {
   meta::RootFiles root{.more = entries.more};
   for (const meta::KeyValue& stored : entries.kvs) {
-    ETCFS_TRY(const meta::Dirent entry, meta::decode_dirent(stored.value));
+    const meta::Dirent entry = meta::decode_dirent(stored.value).value_or({});
     if (entry.type != S_IFREG >> 12) continue;
     const std::string key = catalog.tree_keys().inode(entry.ino);
     const auto known = std::ranges::find(inodes.kvs, key, &meta::KeyValue::key);
     ETCFS_TRY(const auto record, known != inodes.kvs.end()
                                      ? Result<std::optional<meta::KeyValue>>(std::optional(*known))
                                      : catalog.get(key, entries.revision));
-    ETCFS_TRY(const meta::Inode inode, meta::decode_inode(record ? record->value : ""));
-    root.sizes.emplace_back(stored.key.substr(prefix_bytes), inode.size);
+    if (const auto inode = meta::decode_inode(record ? record->value : ""); record && inode)
+      root.sizes.emplace_back(stored.key.substr(prefix_bytes), inode->size);
   }
   return root;
 }

@@ -49,8 +49,8 @@ class PluginCase(CtlCase):
 class Disks(PluginCase):
     def test_a_disk_from_its_creation_to_a_template(self):
         one, two = self.one, self.two
-        disk, second = one.alloc(100, 64), two.alloc(100, 1)
-        self.assertEqual({"san:100/vm-100-disk-0.raw": 64 * MIB, "san:100/vm-100-disk-1.raw": MIB}, two.sizes())
+        disk, second = one.alloc(100, 64), two("vdisk_alloc", "san", 100, "raw", None, 1.5)
+        self.assertEqual({"san:100/vm-100-disk-0.raw": 64 * MIB, "san:100/vm-100-disk-1.raw": 1536}, two.sizes())
         for name in ("first", "later"):
             write(one.image(disk), name.encode())
             two("volume_snapshot", disk, name)

@@ -140,13 +140,17 @@ class Guests(GuestCase):
         with mounted(self.two.image(disk, "vzdump"), "loop,ro,noload"):
             self.assertEqual("kept", (root / "file").read_text())
         self.one("volume_snapshot_rollback", disk, "vzdump")
-        with mounted(self.two.image(disk)):
+        template = self.one("vdisk_create_base", disk)
+        with mounted(self.two.image(template), "loop,noload"):  # as in pct, losetup must fall back to read-only
             self.assertEqual("kept", (root / "file").read_text())
 
     def test_export_import_and_plain_files(self):
         one, two, stream = self.one, self.two, self.bed.dir / "stream"
         disk, contents = self.used_disk(100)
         one("volume_export", f">{stream}", disk, "raw+size")
+        (self.bed.dir / "huge").write_bytes((1 << 63).to_bytes(8, "little"))  # a header alone
+        self.fails("cannot resize", two, "volume_import", f"<{self.bed.dir}/huge", disk, "raw+size", None, None, 0, 1)
+        self.verify(one, disk, contents)
         imported = two("volume_import", f"<{stream}", disk, "raw+size", None, None, 0, 1)
         self.assertEqual("san:100/vm-100-disk-1.raw", imported)
         self.bed.kill("b")
@@ -204,7 +208,7 @@ class Interruptions(GuestCase):
         def trial(killed_call):
             arguments = ("vdisk_alloc", "san", 100, "raw", "vm-100-disk-0.raw", 1024)
             killed_call(*arguments)
-            if not any(self.two.sizes(100).values()):
+            if not self.two.sizes(100):
                 self.two(*arguments)
             self.assertEqual([MIB], list(self.two.sizes(100).values()))
         self.interrupt(trial)

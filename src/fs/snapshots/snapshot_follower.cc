@@ -60,7 +60,8 @@ Result<void> SnapshotFollower::follow() {
       newest = std::max(newest, job.modified);
       if (d_.access.applied() < job.modified) awaited_access_ = seen_;
     }
-    if (job.kind == JobKind::kRelease && job.modified > previous) d_.views.close(job.number);
+    if (job.kind == JobKind::kRelease && !job.record.pending && job.modified > previous)
+      d_.views.close(job.number);
   }
 
   if (!cutting) d_.forced_sync.end();

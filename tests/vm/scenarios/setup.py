@@ -66,7 +66,7 @@ def luks(cluster):
     for node in cluster.nodes:
         open_disk(node)
     a.run(cluster.ctl(f"mkfs --device {CRYPT}"))
-    cluster.on_both(lambda node: node.run(cluster.mount_command(device=CRYPT)))
+    cluster.on_both(lambda node: node.run(cluster.mount_command(device=CRYPT).replace("-o ", "-o discard,")))
     expect(len(disk.keys(a)), 2, "registrations through dm-crypt")
     secret = block("secret")
     write_synced(b, f"{MOUNT}/secret", secret)

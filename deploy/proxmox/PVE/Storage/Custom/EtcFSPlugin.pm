@@ -1,7 +1,7 @@
 # The Proxmox VE storage type "etcfs" (docs/proxmox.md). The disk 100/vm-100-disk-0.raw is the file disk.raw in the
 # volume PATH/disks/vm-100-disk-0.raw. All other content is plain files, which the base class manages.
 #
-# Proxmox can end any method between two steps. Each leaves a state that list_images() shows, and can be repeated.
+# Proxmox can end any method between two steps. Each disk is then whole, under its old or its new name.
 package PVE::Storage::Custom::EtcFSPlugin;
 
 use strict;
@@ -11,6 +11,7 @@ use Fcntl qw(O_CREAT O_RDONLY O_WRONLY);
 use File::Path qw(make_path);
 use IO::Handle;
 use List::Util qw(any first min);
+use POSIX qw(ceil);
 use Time::Local qw(timegm);
 
 use PVE::Storage::Custom::EtcFS::Control qw(etcfsctl mountpoint_of run_program);
@@ -31,7 +32,7 @@ sub properties { return {}; }
 sub plugindata {
     return {
         content => [
-            +{ map { $_ => 1 } qw(images rootdir iso vztmpl backup snippets import none) },
+            +{ map { $_ => 1 } qw(images rootdir iso vztmpl backup snippets none) },
             { images => 1, rootdir => 1 },
         ],
         format => [{ raw => 1 }, 'raw'],
@@ -174,11 +175,21 @@ sub sync_image {
     return;
 }
 
-sub whole_number {
-    my ($text) = @_;
-    my ($number) = $text =~ m{^([1-9]\d*)(?:[.]\d+)?\z}ax or die "'$text' is not a size\n";
-    return $number;
+sub bytes_of {
+    my ($size, $unit) = @_;
+    my ($number) = $size =~ m{^(\d+(?:[.]\d+)?)\z}ax;
+    return ceil($number * $unit) if ($number // 0) > 0;
+    die "'$size' is not a size\n";
 }
+
+sub remove_volume {
+    my ($volume) = @_;
+    etcfsctl([qw(volume remove --force --yes --if-unused)], [$volume]) if path_exists($volume);
+    return;
+}
+
+# While volume_import() runs, the keys are the disks that it has allocated.
+our $imported;    ## no critic (ProhibitPackageVars)
 
 sub alloc_image {
     my ($class, $storeid, $scfg, $vmid, $fmt, $name, $kib) = @_;
@@ -186,29 +197,34 @@ sub alloc_image {
     die "EtcFS stores disks in the format raw, not $fmt; a container's disk needs a size\n"
         if $fmt ne 'raw' && ($name // '') ne "vm-$vmid-cloudinit.qcow2";
     my $volname = "$vmid/" . ($name || $class->find_free_diskname($storeid, $scfg, $vmid, $fmt, 1));
-    die "the name '$name' must end with '.$fmt'\n" if (parse_disk($volname))[2] ne $fmt;
-    my ($volume, $bytes) = (volume_path($scfg, $volname), whole_number($kib) * 1024);
-    my $path = $class->filesystem_path($scfg, $volname);
+    my ($disk, undef, $format) = parse_disk($volname);
+    die "the name '$name' must end with '.$fmt'\n" if $format ne $fmt;
+    my ($volume, $bytes) = (volume_path($scfg, $volname), bytes_of($kib, 1024));
+    die "the disk '$volname' exists\n" if path_exists($volume);
 
-    # An interrupted run leaves a volume whose image is missing or empty. A size limit would give the guest EDQUOT.
-    die "the disk '$volname' exists\n" if path_exists($path) && -s _;
-    etcfsctl([qw(volume create --overwrite in-place)], [$volume]) if !path_exists($volume);
+    # The volume gets its name last. It has no size limit, which would give the guest EDQUOT.
+    my $staged = disks_directory($scfg) . "/.new-$disk";
+    remove_volume($staged);    # of an interrupted run
+    etcfsctl([qw(volume create --overwrite in-place)], [$staged]);
     my $made = eval {
-        run_program([qw(qemu-img create -f qcow2), $path, $bytes]) if $fmt eq 'qcow2';
-        sync_image($path, $fmt eq 'raw' ? $bytes : undef);
-        1;
+        run_program([qw(qemu-img create -f qcow2), "$staged/disk.qcow2", $bytes]) if $format eq 'qcow2';
+        sync_image("$staged/disk.$format", $format eq 'raw' ? $bytes : undef);
+        etcfsctl([qw(volume rename)], [$staged, $volume]);
     };
-    return $volname if $made;
-    chomp(my $cause = $@);
-    $class->free_image($storeid, $scfg, $volname);
-    die "$cause\n";
+    if (!$made) {
+        chomp(my $cause = $@);
+        remove_volume($staged);
+        die "$cause\n";
+    }
+    $imported->{$volname} = 1 if $imported;
+    return $volname;
 }
 
 sub free_image {
     my ($class, $storeid, $scfg, $volname, @rest) = @_;
     return $class->SUPER::free_image($storeid, $scfg, $volname, @rest) if !$class->is_disk($volname);
-    my $volume = volume_path($scfg, $volname);
-    etcfsctl([qw(volume remove --force --yes --if-unused)], [$volume]) if path_exists($volume);
+    # After a failed allocation, the base class's import frees the requested name, which may be an older disk's.
+    remove_volume(volume_path($scfg, $volname)) if !$imported || $imported->{$volname};
     return;
 }
 
@@ -219,12 +235,13 @@ sub volume_resize {
     return 1 if $running;    # QEMU enlarges the file
     my $path = $class->filesystem_path($scfg, $volname);
     die "the disk '$volname' does not exist\n" if !path_exists($path);
-    sync_image($path, whole_number($bytes));
+    sync_image($path, bytes_of($bytes, 1));
     return;
 }
 
 sub volume_import {
     my ($class, $scfg, @rest) = @_;
+    local $imported = {};
     my $volid = $class->SUPER::volume_import($scfg, @rest);    # it copies without a sync
     sync_image(scalar($class->filesystem_path($scfg, $volid =~ s{^[^:]+:}{}rx)));
     return $volid;
