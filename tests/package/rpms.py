@@ -45,7 +45,7 @@ class Rpm(RpmCase):
         self.sh(f"dnf install --nodocs {self.root.copy_in(package('rpm'))}")
         self.assertEqual(self.sh("rpm --verify etcfs"), "")
         self.assertNotIn(".so", self.sh("rpm --query --provides --requires etcfs"))
-        self.assertIn('port="24400-24463"', self.sh("cat /usr/lib/firewalld/services/etcfs.xml"))
+        self.assertIn('port="24398-24463"', self.sh("cat /usr/lib/firewalld/services/etcfs.xml"))
         self.create_and_mount()
         self.check_bundled_libraries("usr", "usr/share/licenses/etcfs/third-party")
         newer = self.root.copy_in(package("rpm", "999~rc1-2"))

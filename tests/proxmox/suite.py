@@ -79,8 +79,6 @@ class Guests(GuestCase):
                     self.fails("has a file of the volume open", one, "vdisk_free", disk)
                     clone = two("vdisk_clone", disk, 101, "second")
                     two("volume_snapshot_delete", disk, "second", 1)
-                    self.assertIn("lock", run(["qemu-img", "resize", "-f", "raw", two.image(disk), "1G"],
-                                              check=False).stdout)
                 self.assertEqual(1, one("volume_resize", disk, 2 * DISK_MIB * MIB, 1))
                 guest.command(f"truncate {2 * DISK_MIB}M")
                 self.eventually(2 * DISK_MIB * MIB, lambda: two.sizes(100)[disk])

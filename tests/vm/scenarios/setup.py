@@ -73,10 +73,11 @@ def luks(cluster):
     expect((a.get(f"{MOUNT}/secret"), disk.contains(secret[:64])), (secret, False), "the file, and its plain text")
 
     def discarded():
+        a.run(f"etcfsctl trim {MOUNT}")
         return int(a.run(f"cat /sys/class/block/$(basename $(realpath {disk.path}))/stat").split()[13])
 
     a.run(f"head -c 12M /dev/zero >{MOUNT}/large; sync {MOUNT}/large; rm {MOUNT}/large")
-    wait_for("discards on the disk", lambda: a.run(f"etcfsctl trim {MOUNT}") and discarded() > 0, interval=1)
+    wait_for("discards on the disk", discarded, interval=1)
 
     with a.process() as process:
         before = process(os.statvfs, MOUNT).f_blocks
