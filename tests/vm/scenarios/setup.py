@@ -74,7 +74,9 @@ def luks(cluster):
 
     def discarded():
         a.run(f"etcfsctl trim {MOUNT}")
-        return int(a.run(f"cat /sys/class/block/$(basename $(realpath {disk.path}))/stat").split()[13])
+        # With NVMe's multipathing, only the paths have counters.
+        counters = a.run("cat $(ls /sys/block/sd*/stat /sys/block/nvme*/stat 2>/dev/null)")
+        return sum(int(line.split()[13]) for line in counters.splitlines())
 
     a.run(f"head -c 12M /dev/zero >{MOUNT}/large; sync {MOUNT}/large; rm {MOUNT}/large")
     wait_for("discards on the disk", discarded, interval=1)
