@@ -42,7 +42,9 @@ void VolumeBed::check_copy(const TestCopy& copy, const Contents& contents) {
 void VolumeBed::check_carried(Host& host, const TestCopy& copy,
                               const std::vector<std::string>& names) {
   for (const std::string& name : names) {
-    const auto known = std::ranges::find(snapshots_, name, &TestSnapshot::name);
+    const auto known = std::ranges::find_if(snapshots_, [&](const TestSnapshot& snapshot) {
+      return snapshot.name == name && snapshot.volume == copy.source;
+    });
     if (known == snapshots_.end() || !known->contents) continue;  // scheduled, or not yet read
     const Contents expected = *known->contents;
     Contents found;
