@@ -148,7 +148,7 @@ class Groups(DiskCase):
     def test_a_refusal_leaves_no_snapshot(self):
         first, second = self.create("first")[0], self.create("second")[0]
         self.ctl("snapshot", "create", second, "taken")
-        for cause, name, other in (("'taken' exists", "taken", second), ("named twice", "s", first),
+        for cause, name, other in (("already has a snapshot 'taken'", "taken", second), ("named twice", "s", first),
                                    ("not the root directory", "s", self.a), ("same mount", "s", self.b / "second")):
             self.refused(cause, "snapshot", "create", first, name, "--with", other)
         self.refused("1 to 31 volumes", "snapshot", "create", first, *["--with", second] * 31)

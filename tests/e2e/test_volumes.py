@@ -154,7 +154,7 @@ class Commands(VolumeCase):
                              ("has no snapshot 'other'", "snapshot", "remove", volume, "other"),
                              ("belongs to a volume", "snapshot", "remove", self.a, "s"),
                              ("not a snapshot", "volume", "clone", volume / ".snapshots/s/dir", "c"),
-                             ("not a snapshot", "volume", "clone", volume, "c")):
+                             ("nor is it a volume", "volume", "clone", volume / "dir", "c")):
             with self.subTest(args):
                 self.refused(cause, *args)
         for name in ("..", "x/y", "n" * 256):
@@ -568,7 +568,7 @@ class SnapshotData(VolumeCase):
         cloned = contents(self.b / "clone")
         self.ctl("snapshot", "remove", on_c, "s", "--wait")
         self.assertIn("kept for clones", self.ctl("snapshot", "list", self.a).stdout)
-        self.refused(f"already removed; its space returns once these clones are removed: {self.a}/clone\n",
+        self.refused(f"already removed; its space returns as these clones stop using it: {self.a}/clone\n",
                      "snapshot", "remove", self.a, "s")
         self.ctl("volume", "remove", on_c, "--yes", "--wait")
         self.eventually([], lambda: self.snapshots(self.a))

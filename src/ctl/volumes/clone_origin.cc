@@ -19,7 +19,7 @@ bool CloneOrigin::open(const std::string& path, const std::string& directory, bo
     client_.emplace(live->mountpoint);
     volume_ = live->volume;
   } else {
-    fail(err_, snapshot.message());
+    fail(err_, snapshot.message() + "; nor is it a volume");
     return false;
   }
   if (keep_settings && !volume_) {

@@ -245,7 +245,8 @@ Option overwrite_option(Limits& limits, const std::string& default_text) {
 }
 
 Option if_unused_option(bool& value) {
-  return flag_option("--if-unused", value, "Refuse while any node has a file of the volume open");
+  return flag_option("--if-unused", value,
+                     "Refuse while any node has a file of the volume open; --dry-run skips this");
 }
 
 Option cluster_option(Limits& limits, const std::string& default_text) {

@@ -185,7 +185,7 @@ int fail_removed(const Selection& selection, std::ostream& err) {
       err, fmt::format(
                "snapshot {} is already removed; its space returns {}{}",
                in_quotes(selection.snapshots.front().record.name),
-               clones.empty() ? "in the background" : "once these clones are removed: ", clones));
+               clones.empty() ? "in the background" : "as these clones stop using it: ", clones));
 }
 
 // Leaves only the snapshot to remove in `selection`. Returns an exit status.

@@ -43,8 +43,13 @@ Result<std::vector<meta::SnapshotInfo>> SnapshotCreator::create_group(
   for (const VolumeId volume : request.group) {
     ETCFS_TRY(const VolumeId lineage, catalog_.lineage(volume));
     ETCFS_TRY(const VolumeId id, catalog_.current_number(lineage));
-    ETCFS_CHECK(catalog_.volume(id));
-    if (std::ranges::count(job.group, id) > 0) return invalid("a volume is named twice");
+    ETCFS_TRY(const auto member, catalog_.volume(id));
+    const std::string subject = "volume " + in_quotes(member.record.name);
+    if (std::ranges::count(job.group, id) > 0) return invalid(subject + " is named twice");
+    // put_intent() repeats this check without a race, but does not know the volume's name.
+    ETCFS_TRY(const auto taken, catalog_.get(catalog_.keys().snapshot_name(lineage, request.name)));
+    if (taken)
+      return Err(Reason::kExists, subject + " already has a snapshot " + in_quotes(request.name));
     job.group.push_back(id);
   }
   ETCFS_TRY(const std::vector<Made> made, create_each(request, job, task, 0));
