@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""Times the Proxmox plugin's calls, including the start of Perl, on two nodes. Needs root and zram.
+"""Times the Proxmox plugin's calls, including the start of Perl, on two nodes. Needs root.
 
-The device is compressed memory, which holds a large disk of nearly empty clusters. The disk is aged by writing each
-allocation cluster once in random order, and a tenth of them again after each of two snapshots. Meanwhile another guest
-on each node writes and flushes 4 KiB about 200 times a second.
+The large disk is aged by writing each allocation cluster once in random order, and a twentieth of them again after each
+of two snapshots. The data of the first pass is dropped, so the device takes a tenth of the disk's size. During the
+calls, another guest on each node writes and flushes 4 KiB about 200 times a second.
 """
 
 import argparse
@@ -17,25 +17,20 @@ import statistics
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
 import cpu_state
 import testbed
 from testbed.proxmox import ProxmoxHost
 
-BLOCK, CLUSTER, GIB = 4096, 256 << 10, 1 << 30
-ZRAM = pathlib.Path("/sys/class/zram-control")
+BLOCK, CLUSTER, MIB, GIB = 4096, 256 << 10, 1 << 20, 1 << 30
 
 
-@contextlib.contextmanager
-def zram(size: int) -> Iterator[str]:
-    subprocess.run(["modprobe", "--quiet", "zram"], check=False)  # it may be built in
-    number = (ZRAM / "hot_add").read_text().strip()
-    try:
-        pathlib.Path(f"/sys/block/zram{number}/disksize").write_text(str(size))
-        yield f"/dev/zram{number}"
-    finally:
-        (ZRAM / "hot_remove").write_text(number)
+def drop_file_data(bed: testbed.Testbed) -> None:
+    """Empties the device, except around the superblock. That would destroy a snapshot's manifest."""
+    image = bed.dir / "disk.img"
+    testbed.run(["fallocate", "--punch-hole", "--offset", str(MIB), "--length", str(image.stat().st_size - 2 * MIB),
+                 image])
 
 
 def write_clusters(image: pathlib.Path, clusters: list[int]) -> None:
@@ -92,18 +87,21 @@ def report(name: str, call: Callable[[int], object], neighbours: list[Neighbour]
           flush=True)
 
 
-def aged_disk(host: ProxmoxHost, gib: int) -> str:
+def aged_disk(bed: testbed.Testbed, host: ProxmoxHost, gib: int) -> str:
     disk, count = host.alloc(100, gib * 1024), gib * GIB // CLUSTER
-    write_clusters(host.image(disk), random.sample(range(count), count))
+    clusters, step = random.sample(range(count), count), GIB // CLUSTER
+    for first in range(0, count, step):
+        write_clusters(host.image(disk), clusters[first:first + step])
+        drop_file_data(bed)
     for name in ("old", "newer"):
         host("volume_snapshot", disk, name)
-        write_clusters(host.image(disk), random.sample(range(count), count // 10))
+        write_clusters(host.image(disk), random.sample(range(count), count // 20))
     return disk
 
 
 def measure(bed: testbed.Testbed, stack: contextlib.ExitStack, args: argparse.Namespace) -> None:
     one, two = (ProxmoxHost(pathlib.Path(bed.mount(node))) for node in "ab")
-    disk = aged_disk(one, args.gib)
+    disk = aged_disk(bed, one, args.gib)
     for number in range(args.disks - 3):  # as alloc_image() does, without starting Perl each time
         volume = one.path / f"disks/vm-{1000 + number}-disk-0.raw"
         testbed.run([testbed.bin_dir() / "etcfsctl", "volume", "create", "--overwrite", "in-place", volume])
@@ -135,9 +133,8 @@ def main() -> None:
     args = parser.parse_args()
     testbed.isolate_mounts()
     with cpu_state.hold(args), contextlib.ExitStack() as stack:
-        device = stack.enter_context(zram((args.gib * 3 // 2 + 8) * GIB))
         bed = stack.enter_context(testbed.Testbed.temporary(3600))
-        bed.device = device
+        bed.make_device(f"{args.gib * 3 // 2 + 8}G")
         bed.start_etcd()
         bed.mkfs()
         measure(bed, stack, args)
