@@ -17,7 +17,7 @@
 #include "fuse/caller_info.h"
 #include "fuse/kill_watch.h"
 #include "fuse/ops.h"
-#include "fuse/fair_share.h"
+#include "fuse/scheduling/fair_share.h"
 #include "fuse/recovery/request_journal.h"
 #include "fuse/session.h"
 

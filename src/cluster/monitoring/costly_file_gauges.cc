@@ -2,7 +2,7 @@
 
 #include "base/metrics.h"
 #include "base/text.h"
-#include "volume/costly_files.h"
+#include "volume/listings/costly_files.h"
 
 namespace etcfs::cluster {
 namespace {

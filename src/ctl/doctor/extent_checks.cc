@@ -4,7 +4,7 @@
 #include "ctl/doctor/checks.h"
 #include "ctl/inspect/paths.h"
 #include "ctl/output.h"
-#include "volume/costly_files.h"
+#include "volume/listings/costly_files.h"
 
 namespace etcfs::ctl::doctor {
 

@@ -8,7 +8,7 @@
 #include "fs/volumes/directory_paths.h"
 #include "fs/volumes/overwrite_settings.h"
 #include "meta/schema/features.h"
-#include "volume/root_files.h"
+#include "volume/listings/root_files.h"
 
 namespace etcfs::fs {
 namespace {

@@ -1,4 +1,4 @@
-#include "volume/root_files.h"
+#include "volume/listings/root_files.h"
 
 #include <sys/stat.h>
 

@@ -1,4 +1,4 @@
-#include "fuse/fair_share.h"
+#include "fuse/scheduling/fair_share.h"
 
 namespace etcfs::fuse {
 namespace {

@@ -1,4 +1,4 @@
-#include "volume/costly_files.h"
+#include "volume/listings/costly_files.h"
 
 #include <algorithm>
 
