@@ -21,7 +21,7 @@ inline constexpr std::size_t kLeastSweep = 4096;
 template <class Map, class Lapsed>
 void sweep(Map& map, std::size_t& at, Lapsed lapsed) {
   if (map.size() < at) return;
-  std::erase_if(map, lapsed);
+  erase_if(map, lapsed);  // unqualified: the header of Map may be included after this one
   at = std::max(kLeastSweep, 2 * map.size());
 }
 
