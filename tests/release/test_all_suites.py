@@ -95,7 +95,7 @@ class AllSuites(unittest.TestCase):
         self.assertIn("?? new", self.errors)
 
     def test_every_suite_runs_and_a_missing_checkout_is_no_pass(self):
-        calls, rows = self.start(status=1)
+        calls, rows = self.start("--proxmox", self.top, status=1)
         offered = set(re.findall(r"^suite_(\w+)\(\)", (all_suites.TOP / "dev").read_text(), re.M))
         self.assertEqual(offered, {call.split()[1] for call in calls if call.startswith("suite ")})
         self.assertEqual({"pjdfstest", "xfstests"}, {name for name in rows if rows[name][0] != "passed"})
