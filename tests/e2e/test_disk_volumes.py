@@ -117,7 +117,8 @@ class Listing(DiskCase):
             self.ctl("sync", self.a)
             self.report("volume", "list", self.b)
             locks = self.etcdctl("get", "--prefix", f"/etcfs/{self.bed.fs}/lock/", "--keys-only")
-            found = {volume["name"]: ({file["name"]: file["size_bytes"] for file in volume["files"]}, volume["more_names"])
+            found = {volume["name"]: ({file["name"]: file["size_bytes"] for file in volume["files"]},
+                                      volume["more_names"])
                      for volume in self.report("volume", "list", self.b, "--files")["volumes"]}
             self.assertEqual(locks, self.etcdctl("get", "--prefix", f"/etcfs/{self.bed.fs}/lock/", "--keys-only"))
         self.assertEqual({"v": ({'a "name"\n': 9, "disk": 1 << 40}, False), "empty": ({}, False),

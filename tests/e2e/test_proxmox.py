@@ -79,7 +79,8 @@ class Disks(PluginCase):
         disk = self.one.alloc(100, 1)
         self.one("volume_snapshot", disk, "empty")
         with open(self.one.image(disk), "r+b", buffering=0) as image:
-            self.fails("node 'node-a' has a file of the volume open", self.two, "volume_snapshot_rollback", disk, "empty")
+            self.fails("node 'node-a' has a file of the volume open", self.two, "volume_snapshot_rollback", disk,
+                       "empty")
             self.fails("node 'node-a' has a file of the volume open", self.two, "vdisk_free", disk)
             image.write(b"alive")
         self.assertEqual(b"alive", head(self.two.image(disk)))

@@ -284,7 +284,7 @@ def main():
                                      formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("storage", type=Path, metavar="PVE_STORAGE", help="a checkout of pve-storage")
     parser.add_argument("common", type=Path, metavar="PVE_COMMON", help="a checkout of pve-common")
-    parser.add_argument("tests", nargs="*", metavar="CLASS[.TEST]", help="Disks, Guests or Interruptions (default: all)")
+    parser.add_argument("tests", nargs="*", metavar="CLASS[.TEST]", help="Disks, Guests or Interruptions; default: all")
     arguments = parser.parse_args()
     if os.geteuid() != 0:
         parser.error("run it as root")
