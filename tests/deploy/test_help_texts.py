@@ -22,7 +22,8 @@ def commands():
 
 
 def options(program, *command):
-    terms = re.findall(r"^  (-\S+)", output(BIN / program, *command, "--help"), re.M)
+    """Newer versions of CLI11 put the long names into a column of their own."""
+    terms = re.findall(r"^ {2,12}(-\S+(?:(?<=,) +-\S+)*)", output(BIN / program, *command, "--help"), re.M)
     return set(re.findall(r"--[\w-]+", " ".join(terms)))
 
 
