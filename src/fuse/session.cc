@@ -104,9 +104,10 @@ Result<void> Session::Impl::make_session() {
   fuse_custom_io io{};
   io.writev = &Impl::write_reply;
   io.read = [](int from, void* into, size_t n, void*) { return ::read(from, into, n); };
-  if (fuse_session_custom_io(session, &io, fd) != 0) {
+  if (const int result = fuse_session_custom_io(session, &io, fd); result != 0) {
     fuse_session_destroy(std::exchange(session, nullptr));
-    return Reason::kNoMemory;
+    if (result == -ENOMEM) return Reason::kNoMemory;
+    return Err(Reason::kNotSupported, "this libfuse was built without custom I/O");
   }
   return {};
 }
