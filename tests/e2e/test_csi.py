@@ -413,7 +413,7 @@ class Upgrade(CsiCase):
         with self.fails("FAILED_PRECONDITION", "plain directory"):
             self.snapshot(volume="old")
 
-        (self.a / "converted").rename(self.a / "aside")  # as in docs/kubernetes.md
+        (self.a / "converted").rename(self.a / "aside")  # as in docs/runbooks/upgrade.md
         self.ctl("volume", "create", self.a, "converted", "--size", "1M")
         run(["cp", "-a", f"{self.a}/aside/.", self.a / "converted"])
         self.assertEqual({"old": 2000, "new": KIB4, "converted": MIB}, self.listed())
