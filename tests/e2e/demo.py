@@ -3,10 +3,13 @@
 
 Everything stands under one directory, $ETCFS_DEMO_DIR (default /tmp/etcfs-demo): an etcd on loopback
 with ports and data of its own, an image file behind a loop device, both mount points and all logs.
+
+Commands: start, stop, and for docs/tutorial.md: kill a|b, mount a|b.
 """
 
 import os
 import pathlib
+import shlex
 import subprocess
 import sys
 
@@ -25,13 +28,37 @@ def step(text):
     print(f"== {text}", flush=True)
 
 
+def check_directory() -> None:
+    """Anyone can create the directory, and its files name the processes to kill and the commands to run."""
+    if DIR.lstat().st_uid != os.geteuid() or not (DIR / MARK).exists():
+        sys.exit(f"demo: {DIR} exists and is not the demo's; move it away or set ETCFS_DEMO_DIR")
+
+
+def write_shell_settings() -> None:
+    """The file that the tutorial's shell reads."""
+    programs = shlex.quote(str(testbed.bin_dir().resolve()))
+    command = shlex.join(["env", f"ETCFS_DEMO_DIR={DIR.resolve()}", sys.executable, os.path.abspath(__file__)])
+    (DIR / "env").write_text(f'PATH={programs}:$PATH\ndemo() {{ {command} "$@"; }}\n')
+
+
+def change_node(verb: str, node: str) -> None:
+    if not DIR.exists():
+        raise testbed.BedError("the demo does not run; start it with ./dev demo")
+    check_directory()
+    bed = testbed.load(DIR, "demo")
+    if verb == "kill":
+        bed.kill(node)
+        print(f"killed node-{node} and removed its dead mount")
+    else:
+        print(f"mounted node-{node} at {bed.remount(node)}")
+
+
 def stop(quiet=False):
     if not DIR.exists():
         if not quiet:
             print(f"the demo does not run (there is no {DIR})")
         return True
-    if not (DIR / MARK).exists():
-        sys.exit(f"demo: {DIR} exists and is not the demo's; move it away or set ETCFS_DEMO_DIR")
+    check_directory()
     clean = testbed.teardown(DIR)
     if not quiet:
         print("the demo is taken down" + ("" if clean else "; a busy mount or a stuck daemon was removed by force"))
@@ -44,6 +71,7 @@ def start():
         stop(quiet=True)
     DIR.mkdir(parents=True)
     (DIR / MARK).touch()
+    write_shell_settings()
     bed = testbed.Testbed(DIR, fs="demo")
     step("starting an etcd of its own on loopback")
     bed.start_etcd()
@@ -72,12 +100,19 @@ Both nodes stay mounted:
   node B  {b}
   etcfsctl status --etcd {bed.endpoints} --fs demo      (in {testbed.bin_dir()})
   logs    {DIR}/log
-To take all of it down:  ./dev demo stop""")
+To take all of it down:  ./dev demo stop
+Next, docs/tutorial.md kills a node, takes a snapshot and recovers a damaged file.""")
 
 
 def main(argv):
     if argv == ["stop"]:
         return 0 if stop() else 1
+    if len(argv) == 2 and argv[0] in ("kill", "mount") and argv[1] in ("a", "b"):
+        try:
+            change_node(*argv)
+        except testbed.BedError as e:
+            sys.exit(f"demo: {e}")
+        return 0
     if argv != ["start"]:
         print(__doc__, file=sys.stderr)
         return 2
