@@ -22,4 +22,5 @@ if(TARGET etcfs_testetcd)
 endif()
 
 # An in-memory FUSE filesystem: the floor that compare.py measures with --floor.
+pkg_check_modules(FUSE3 REQUIRED IMPORTED_TARGET fuse3>=3.14)
 etcfs_bench(memory_fuse DEPS PkgConfig::FUSE3)

@@ -6,19 +6,19 @@
 namespace etcfs::fuse {
 namespace {
 
-// libfuse 3.14 forgets PARALLEL_DIROPS and knows no killpriv v2. Without killpriv v2 the kernel
-// asks for security.capability before every write(2).
+// Fixed, so that a mount behaves the same with any kernel headers. All arguments have had their
+// present layout since the oldest version.
+constexpr std::uint32_t kMajor = 7, kMinor = 38, kOldestMinor = 23;
+
+// Without killpriv v2 the kernel asks for security.capability before every write(2).
+//
+// Left out on purpose: automatic invalidation, because only notifications drop pages; the
+// writeback cache; the old killpriv; and opens without a handle, since the daemon counts opens.
 constexpr std::uint64_t kWanted =
     FUSE_ASYNC_READ | FUSE_POSIX_LOCKS | FUSE_FLOCK_LOCKS | FUSE_ATOMIC_O_TRUNC | FUSE_BIG_WRITES |
     FUSE_PARALLEL_DIROPS | FUSE_HANDLE_KILLPRIV_V2 | FUSE_CACHE_SYMLINKS | FUSE_ASYNC_DIO |
     FUSE_MAX_PAGES | FUSE_INIT_EXT | FUSE_HAS_EXPIRE_ONLY | kInitDirectIoAllowMmap |
     FUSE_POSIX_ACL | FUSE_DONT_MASK | FUSE_HAS_IOCTL_DIR | FUSE_EXPORT_SUPPORT;
-// Pages are dropped by notifications only; write-through only; no old killpriv; a handle for every
-// open, since open counts are ours to keep.
-constexpr std::uint64_t kUnwanted =
-    FUSE_AUTO_INVAL_DATA | FUSE_EXPLICIT_INVAL_DATA | FUSE_WRITEBACK_CACHE | FUSE_HANDLE_KILLPRIV |
-    FUSE_NO_OPEN_SUPPORT | FUSE_NO_OPENDIR_SUPPORT | FUSE_SPLICE_READ | FUSE_SPLICE_WRITE |
-    FUSE_SPLICE_MOVE | FUSE_DO_READDIRPLUS | FUSE_READDIRPLUS_AUTO;
 
 }  // namespace
 
@@ -38,11 +38,9 @@ KernelFeatures features_of(const fuse_init_in& in) {
   return kernel;
 }
 
-void complete_init(const fuse_init_in& in, const SessionOptions& options, fuse_init_out& out) {
-  const std::uint64_t offered = init_flags(in);
-  std::uint64_t flags = out.flags | static_cast<std::uint64_t>(out.flags2) << 32;
-  flags |= kWanted;
-  flags &= ~kUnwanted;
+std::optional<fuse_init_out> init_reply(const fuse_init_in& in, const SessionOptions& options) {
+  if (in.major != kMajor || in.minor < kOldestMinor) return std::nullopt;
+  std::uint64_t flags = kWanted;
   // On fuseblk, older kernels send RELEASE synchronously from the thread that drops the last
   // reference. After an AIO on a closed descriptor that is our own thread, which would wait for
   // itself.
@@ -58,16 +56,20 @@ void complete_init(const fuse_init_in& in, const SessionOptions& options, fuse_i
     case ReaddirPlus::kNever:
       break;
   }
-  flags &= offered | FUSE_BIG_WRITES;
+  flags &= init_flags(in) | FUSE_BIG_WRITES;
+  fuse_init_out out{};
+  out.major = kMajor;
+  out.minor = kMinor;
+  out.max_readahead = in.max_readahead;
   out.flags = static_cast<std::uint32_t>(flags);
   out.flags2 = static_cast<std::uint32_t>(flags >> 32);
-  // libfuse allows 256 pages, which would exceed our buffers with pages above 4 KiB.
   out.max_write = kMaxTransfer;
   if (flags & FUSE_MAX_PAGES)
     out.max_pages = static_cast<std::uint16_t>(kMaxTransfer / options.page_bytes);
   out.max_background = static_cast<std::uint16_t>(options.max_background);
   out.congestion_threshold = static_cast<std::uint16_t>(options.max_background * 3 / 4);
   out.time_gran = 1;
+  return out;
 }
 
 void keep_init(MemoryFile& memory, const std::byte* request, std::size_t bytes) {

@@ -19,8 +19,7 @@ std::uint64_t flags_of(const fuse_init_out& out) {
 }
 
 TEST(Init, TakesWhatIsOfferedAndWanted) {
-  fuse_init_out out{};
-  complete_init(kernel_offering(~0ull), {}, out);
+  const fuse_init_out out = init_reply(kernel_offering(~0ull), {}).value();
   const std::uint64_t flags = flags_of(out);
   for (std::uint64_t wanted :
        {std::uint64_t{FUSE_HANDLE_KILLPRIV_V2}, std::uint64_t{FUSE_PARALLEL_DIROPS},
@@ -40,43 +39,50 @@ TEST(Init, TakesWhatIsOfferedAndWanted) {
 }
 
 TEST(Init, NeverAnswersWhatTheKernelDoesNotKnow) {
-  fuse_init_out out{};
   const std::uint64_t offered = FUSE_ASYNC_READ | FUSE_BIG_WRITES | FUSE_ATOMIC_O_TRUNC;
-  complete_init(kernel_offering(offered), {}, out);
+  const fuse_init_out out = init_reply(kernel_offering(offered), {}).value();
   EXPECT_EQ(flags_of(out), offered | FUSE_INIT_EXT);
   EXPECT_EQ(out.max_pages, 0u);
 }
 
-TEST(Init, TakesAwayWhatLibfuseSetsByItself) {
-  fuse_init_out out{};
-  out.flags = FUSE_AUTO_INVAL_DATA | FUSE_WRITEBACK_CACHE | FUSE_READDIRPLUS_AUTO;
-  complete_init(kernel_offering(~0ull), {.readdirplus = ReaddirPlus::kNever}, out);
-  EXPECT_EQ(flags_of(out) & (FUSE_AUTO_INVAL_DATA | FUSE_WRITEBACK_CACHE | FUSE_READDIRPLUS_AUTO |
-                             FUSE_DO_READDIRPLUS),
-            0u);
+TEST(Init, ReaddirPlusCanBeOff) {
+  const fuse_init_out out =
+      init_reply(kernel_offering(~0ull), {.readdirplus = ReaddirPlus::kNever}).value();
+  EXPECT_EQ(flags_of(out) & (FUSE_READDIRPLUS_AUTO | FUSE_DO_READDIRPLUS), 0u);
+}
+
+TEST(Init, AnswersOneVersionAndRefusesOtherLayouts) {
+  fuse_init_in in = kernel_offering(~0ull);
+  in.max_readahead = 131072;
+  const fuse_init_out out = init_reply(in, {}).value();
+  EXPECT_EQ(out.major, 7u);
+  EXPECT_EQ(out.minor, 38u);
+  EXPECT_EQ(out.max_readahead, 131072u);
+  EXPECT_EQ(flags_of(out) & FUSE_SETXATTR_EXT, 0u);  // it would change the argument of SETXATTR
+  EXPECT_FALSE(init_reply(kernel_offering(~0ull, 22), {}));
+  in.major = 8;
+  EXPECT_FALSE(init_reply(in, {}));
 }
 
 TEST(Init, NoAsynchronousDirectIoWhereReleaseIsSynchronous) {
   for (const bool asynchronous : {false, true}) {
-    fuse_init_out out{};
-    complete_init(kernel_offering(~0ull, 31), {.asynchronous_release = asynchronous}, out);
+    const fuse_init_out out =
+        init_reply(kernel_offering(~0ull, 31), {.asynchronous_release = asynchronous}).value();
     EXPECT_EQ((flags_of(out) & FUSE_ASYNC_DIO) != 0, asynchronous);
   }
 }
 
 TEST(Init, TransfersFitTheBuffersWithEachPageSize) {
   for (const std::uint32_t page_bytes : {4096, 16384, 65536}) {
-    fuse_init_out out{.max_write = 256 * page_bytes};
-    complete_init(kernel_offering(~0ull), {.page_bytes = page_bytes}, out);
+    const fuse_init_out out =
+        init_reply(kernel_offering(~0ull), {.page_bytes = page_bytes}).value();
     EXPECT_EQ(out.max_write, kMaxTransfer);
     EXPECT_EQ(out.max_pages * page_bytes, kMaxTransfer);
   }
 }
 
 TEST(Init, LocalLocksStayInTheKernel) {
-  fuse_init_out out{};
-  out.flags = FUSE_POSIX_LOCKS | FUSE_FLOCK_LOCKS;
-  complete_init(kernel_offering(~0ull), {.local_locks = true}, out);
+  const fuse_init_out out = init_reply(kernel_offering(~0ull), {.local_locks = true}).value();
   EXPECT_EQ(flags_of(out) & (FUSE_POSIX_LOCKS | FUSE_FLOCK_LOCKS), 0u);
 }
 

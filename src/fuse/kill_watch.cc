@@ -56,6 +56,11 @@ bool KillWatch::is_closing(std::uint64_t handle) const {
   });
 }
 
+void KillWatch::interrupt(std::uint64_t unique) {
+  for (Watched* request : requests_)
+    if (request->header_.unique == unique) request->interrupted_ = true;
+}
+
 void KillWatch::check_all() {
   if (abandoned_ == 0) killed_.clear();
   for (Watched* request : requests_)

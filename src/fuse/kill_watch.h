@@ -34,6 +34,9 @@ class KillWatch {
   explicit KillWatch(Kernel kernel);
 
   bool is_closing(std::uint64_t handle) const;  // such a request is waiting
+  // Handles INTERRUPT: the caller of that request has got a signal. The kernel sends it only after
+  // the request has been read, so an unknown request has its reply or is direct I/O in its queue.
+  void interrupt(std::uint64_t unique);
 
   // Lives in the handler's fiber for as long as the request does.
   class Watched {
@@ -44,14 +47,15 @@ class KillWatch {
     Watched& operator=(const Watched&) = delete;
 
     void wait_for_abandoned();  // the earlier requests that this one must follow; blocks
-    const bool& abandoned() const { return abandoned_; }
+    bool abandoned() const { return abandoned_; }
+    bool interrupted() const { return interrupted_; }
 
    private:
     friend class KillWatch;
     KillWatch& watch_;
     const fuse_in_header& header_;
     rt::CancelScope cancel_;
-    bool seen_waiting_ = false, abandoned_ = false;
+    bool seen_waiting_ = false, abandoned_ = false, interrupted_ = false;
   };
 
  private:

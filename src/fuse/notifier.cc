@@ -3,6 +3,7 @@
 #include <poll.h>
 #include <sys/uio.h>
 
+#include <boost/container/small_vector.hpp>
 #include <cerrno>
 #include <cstring>
 #include <vector>
@@ -80,12 +81,23 @@ int notify_prune(int fd, std::span<const Ino> inodes) {
               {bytes_of(&out, sizeof out), bytes_of(nodes.data(), nodes.size() * sizeof nodes[0])});
 }
 
-void send_reply(int fd, std::uint64_t unique, int error, std::span<const std::byte> payload) {
-  const fuse_out_header out{static_cast<std::uint32_t>(sizeof out + payload.size()), -error,
-                            unique};
-  const iovec iov[] = {bytes_of(&out, sizeof out), bytes_of(payload.data(), payload.size())};
-  if (::writev(fd, iov, payload.empty() ? 1 : 2) < 0 && errno != ENOENT && errno != ENODEV)
+bool send_reply_parts(int fd, std::uint64_t unique, int error, std::span<const iovec> payload) {
+  fuse_out_header out{sizeof out, -error, unique};
+  boost::container::small_vector<iovec, 5> iov{bytes_of(&out, sizeof out)};
+  for (const iovec& part : payload) {
+    if (part.iov_len == 0) continue;
+    iov.push_back(part);
+    out.len += static_cast<std::uint32_t>(part.iov_len);
+  }
+  if (::writev(fd, iov.data(), static_cast<int>(iov.size())) >= 0) return true;
+  if (errno != ENOENT && errno != ENODEV)
     ETCFS_LOG_WARN("FUSE reply failed", log::field("error", std::strerror(errno)));
+  return false;
+}
+
+void send_reply(int fd, std::uint64_t unique, int error, std::span<const std::byte> payload) {
+  const iovec part = bytes_of(payload.data(), payload.size());
+  send_reply_parts(fd, unique, error, {&part, 1});
 }
 
 bool means_nothing_cached(int error) {

@@ -2,6 +2,8 @@
 // state but the descriptor: callable from any thread. Only src/fuse/*.cc include this.
 #pragma once
 
+#include <sys/uio.h>
+
 #include <cstddef>
 #include <cstdint>
 #include <span>
@@ -25,7 +27,8 @@ int notify_prune(int fd, std::span<const Ino> inodes);
 // Whether the errno says that the kernel has nothing of what was to be dropped.
 bool means_nothing_cached(int error);
 
-// Replies to a request without libfuse. `error` is 0 or a positive errno.
+// Replies to a request. `error` is 0 or a positive errno. False: the kernel did not take the reply.
+bool send_reply_parts(int fd, std::uint64_t unique, int error, std::span<const iovec> payload);
 void send_reply(int fd, std::uint64_t unique, int error, std::span<const std::byte> payload);
 
 }  // namespace etcfs::fuse

@@ -1,4 +1,5 @@
-// Attributes: stat, chmod/chown/truncate/utimens, extended attributes, statfs.
+// Attributes: stat, chmod/chown/truncate/utimens, extended attributes, statfs; and syncfs.
+#include <sys/syscall.h>
 #include <sys/xattr.h>
 
 #include <cerrno>
@@ -15,23 +16,21 @@
 namespace etcfs::fuse {
 namespace {
 
-void getattr(fuse_req_t r, fuse_ino_t ino, fuse_file_info*) {
-  Request req(r);
+void getattr(Request& req) {
   if (is_own_question(req.caller().pid)) {
-    const auto bound = attributes_of_bound_directory(to_ino(ino));
-    return req.attr(bound ? fs::AttrReply{*bound} : req.fs().known_attributes(to_ino(ino)));
+    const auto bound = attributes_of_bound_directory(req.ino());
+    return req.attr(bound ? fs::AttrReply{*bound} : req.fs().known_attributes(req.ino()));
   }
   const bool through_handle = (req.arg<fuse_getattr_in>().getattr_flags & FUSE_GETATTR_FH) != 0;
-  const Result<fs::AttrReply> reply = req.fs().getattr(to_ino(ino));
+  const Result<fs::AttrReply> reply = req.fs().getattr(req.ino());
   if (reply && !through_handle && meta::in_snapshots(req.ino()) &&
       is_write_check(req.caller(), reply->attr))
     return req.error(EROFS);
   req.attr(reply);
 }
 
-void setattr(fuse_req_t r, fuse_ino_t ino, struct stat*, int, fuse_file_info*) {
-  Request req(r);
-  req.attr(req.fs().setattr(req.caller(), to_ino(ino), to_set_attr(req.arg<fuse_setattr_in>())));
+void setattr(Request& req) {
+  req.attr(req.fs().setattr(req.caller(), req.ino(), to_set_attr(req.arg<fuse_setattr_in>())));
 }
 
 // Size 0 asks for the length; a buffer that is too small is ERANGE.
@@ -47,26 +46,28 @@ void reply_value(Request& req, const Result<std::string>& value, std::size_t siz
   req.bytes(std::as_bytes(std::span(*value)));
 }
 
-void getxattr(fuse_req_t r, fuse_ino_t ino, const char* name, size_t size) {
-  Request req(r);
+void getxattr(Request& req) {
+  const std::uint32_t size = req.arg<fuse_getxattr_in>().size;
+  const char* const name = req.after(sizeof(fuse_getxattr_in));
   if (name == std::string_view(volume::kProofAttribute))
     return reply_value(req, authority_proof(), size);
   const auto admitted = admit_attribute(req.caller(), name);
   if (!admitted) return req.error(EPERM);
-  if (is_control_attribute(name)) req.before_control();
-  reply_value(req, req.fs().getxattr(to_ino(ino), *admitted), size);
+  if (is_control_attribute(name)) req.options().before_control();
+  reply_value(req, req.fs().getxattr(req.ino(), *admitted), size);
 }
 
-void listxattr(fuse_req_t r, fuse_ino_t ino, size_t size) {
-  Request req(r);
-  reply_value(req, req.fs().listxattr(req.caller(), to_ino(ino)), size);
+void listxattr(Request& req) {
+  reply_value(req, req.fs().listxattr(req.caller(), req.ino()), req.arg<fuse_getxattr_in>().size);
 }
 
-void setxattr(fuse_req_t r, fuse_ino_t ino, const char* name, const char* value, size_t size,
-              int flags) {
-  Request req(r);
+void setxattr(Request& req) {
+  // Without FUSE_SETXATTR_EXT, the argument ends after its flags.
+  const auto& in = req.arg<fuse_setxattr_in>();
+  const std::string_view name = req.after(FUSE_COMPAT_SETXATTR_IN_SIZE);
+  const std::string_view value(name.data() + name.size() + 1, in.size);
   fs::XattrMode mode;
-  switch (flags) {
+  switch (in.flags) {
     case 0:
       mode = fs::XattrMode::kAny;
       break;
@@ -81,41 +82,52 @@ void setxattr(fuse_req_t r, fuse_ino_t ino, const char* name, const char* value,
   }
   const auto admitted = admit_attribute(req.caller(), name);
   if (!admitted) return req.error(EPERM);
-  if (is_control_attribute(name)) req.before_control();
-  req.result(req.fs().setxattr(req.caller(), to_ino(ino), *admitted, {value, size}, mode));
+  if (is_control_attribute(name)) req.options().before_control();
+  req.result(req.fs().setxattr(req.caller(), req.ino(), *admitted, value, mode));
 }
 
-void removexattr(fuse_req_t r, fuse_ino_t ino, const char* name) {
-  Request req(r);
-  req.result(req.fs().removexattr(req.caller(), to_ino(ino), name));
+void removexattr(Request& req) {
+  req.result(req.fs().removexattr(req.caller(), req.ino(), req.after(0)));
 }
 
-void statfs(fuse_req_t r, fuse_ino_t ino) {
-  Request req(r);
-  const Result<fs::StatFs> stat = req.fs().statfs(ino == 0 ? kRootIno : to_ino(ino));
+void statfs(Request& req) {
+  const Result<fs::StatFs> stat = req.fs().statfs(req.node() == 0 ? kRootIno : req.ino());
   if (!stat) return req.error(stat.error());
   fuse_statfs_out out{};
   out.st = to_statfs(*stat);
   req.payload(out);
 }
 
-}  // namespace
-
-void handle_statx(fuse_req_t r) {
-  Request req(r);
+void get_statx(Request& req) {
   const Result<fs::AttrReply> attributes = req.fs().getattr(req.ino());
   if (!attributes) return req.error(attributes.error());
   req.payload(to_statx_out(*attributes));
 }
 
-void add_attr_ops(fuse_lowlevel_ops& ops) {
-  ops.getattr = getattr;
-  ops.setattr = setattr;
-  ops.getxattr = getxattr;
-  ops.listxattr = listxattr;
-  ops.setxattr = setxattr;
-  ops.removexattr = removexattr;
-  ops.statfs = statfs;
+// sync(2) and remounts send SYNCFS too but discard its result, so they must not consume the report
+// of a loss. A caller that cannot be seen counts as syncfs(2).
+bool discards_result(std::int32_t tid) {
+  const std::optional<SystemCall> call = await_system_call(tid);
+  return call && (call->number == SYS_sync || call->number == SYS_mount ||
+                  call->number == SYS_fsconfig || call->number == SYS_umount2);
+}
+
+void sync_filesystem(Request& req) {
+  req.result(discards_result(req.caller().pid) ? req.fs().sync() : req.fs().syncfs());
+}
+
+}  // namespace
+
+void add_attr_ops(Handlers& ops) {
+  ops[FUSE_GETATTR] = getattr;
+  ops[kOpStatx] = get_statx;
+  ops[FUSE_SETATTR] = setattr;
+  ops[FUSE_GETXATTR] = getxattr;
+  ops[FUSE_LISTXATTR] = listxattr;
+  ops[FUSE_SETXATTR] = setxattr;
+  ops[FUSE_REMOVEXATTR] = removexattr;
+  ops[FUSE_STATFS] = statfs;
+  ops[FUSE_SYNCFS] = sync_filesystem;
 }
 
 }  // namespace etcfs::fuse

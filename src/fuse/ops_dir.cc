@@ -17,26 +17,25 @@ Result<std::optional<fs::Entry>> hidden_entry(Request& req, std::uint32_t open_f
   return req.fs().lookup_snapshots(req.ino());
 }
 
-void opendir(fuse_req_t r, fuse_ino_t ino, fuse_file_info*) {
-  Request req(r);
+void opendir(Request& req) {
   const auto hidden = hidden_entry(req, req.arg<fuse_open_in>().flags);
   if (!hidden) return req.error(hidden.error());
-  Result<fs::OpenReply> open = req.fs().opendir(to_ino(ino));
+  Result<fs::OpenReply> open = req.fs().opendir(req.ino());
   if (!open) return req.error(open.error());
   if (hidden->has_value()) open->cache_readdir = false;
-  if (!req.payload(to_open_out(*open))) (void)req.fs().releasedir(to_ino(ino), open->handle);
+  if (!req.payload(to_open_out(*open))) (void)req.fs().releasedir(req.ino(), open->handle);
 }
 
-void list(fuse_req_t r, fuse_ino_t ino, size_t size, off_t offset, fuse_file_info* fi, bool plus) {
-  Request req(r);
-  const fs::Handle handle = fi->fh;
-  const auto hidden = hidden_entry(req, req.arg<fuse_read_in>().flags);
+void list(Request& req) {
+  const auto& in = req.arg<fuse_read_in>();
+  const bool plus = req.opcode() == FUSE_READDIRPLUS;
+  const auto hidden = hidden_entry(req, in.flags);
   if (!hidden) return req.error(hidden.error());
-  std::vector<std::byte> buffer(std::min<std::size_t>(size, kMaxTransfer));
+  std::vector<std::byte> buffer(std::min<std::size_t>(in.size, kMaxTransfer));
   DirPacker packer(buffer.data(), buffer.size(), plus);
   std::vector<Ino> referenced;
-  const Result<void> done = req.fs().readdir(
-      to_ino(ino), handle, static_cast<std::uint64_t>(offset), plus, [&](const fs::DirItem& item) {
+  const Result<void> done =
+      req.fs().readdir(req.ino(), in.fh, in.offset, plus, [&](const fs::DirItem& item) {
         if (item.name == "." && hidden->has_value())
           packer.add(
               {meta::kSnapshotsName, (*hidden)->ino, fs::FileType::kDirectory, item.next_offset});
@@ -46,41 +45,32 @@ void list(fuse_req_t r, fuse_ino_t ino, size_t size, off_t offset, fuse_file_inf
       });
   if (!done) return req.error(done.error());
   if (!req.bytes(std::span<const std::byte>(buffer.data(), packer.bytes()))) return;
-  for (const Ino child : referenced) req.fs().add_reference(child, to_ino(ino));
+  for (const Ino child : referenced) req.fs().add_reference(child, req.ino());
 }
 
-void readdir(fuse_req_t r, fuse_ino_t ino, size_t size, off_t offset, fuse_file_info* fi) {
-  list(r, ino, size, offset, fi, false);
+void releasedir(Request& req) {
+  req.result(req.fs().releasedir(req.ino(), req.arg<fuse_release_in>().fh));
 }
 
-void readdirplus(fuse_req_t r, fuse_ino_t ino, size_t size, off_t offset, fuse_file_info* fi) {
-  list(r, ino, size, offset, fi, true);
-}
-
-void releasedir(fuse_req_t r, fuse_ino_t ino, fuse_file_info* fi) {
-  Request req(r);
-  req.result(req.fs().releasedir(to_ino(ino), fi->fh));
-}
-
-void fsyncdir(fuse_req_t r, fuse_ino_t ino, int, fuse_file_info* fi) {
-  Request req(r);
-  if (fi->fh != 0) return req.result(req.fs().fsyncdir(to_ino(ino), fi->fh));
+void fsyncdir(Request& req) {
+  const fs::Handle handle = req.arg<fuse_fsync_in>().fh;
+  if (handle != 0) return req.result(req.fs().fsyncdir(req.ino(), handle));
   // The root was opened between two epochs, without a handle. Only a handle is told of a loss.
-  const Result<fs::OpenReply> open = req.fs().opendir(to_ino(ino));
+  const Result<fs::OpenReply> open = req.fs().opendir(req.ino());
   if (!open) return req.error(open.error());
-  const Result<void> synced = req.fs().fsyncdir(to_ino(ino), open->handle);
-  (void)req.fs().releasedir(to_ino(ino), open->handle);
+  const Result<void> synced = req.fs().fsyncdir(req.ino(), open->handle);
+  (void)req.fs().releasedir(req.ino(), open->handle);
   req.result(synced);
 }
 
 }  // namespace
 
-void add_dir_ops(fuse_lowlevel_ops& ops) {
-  ops.opendir = opendir;
-  ops.readdir = readdir;
-  ops.readdirplus = readdirplus;
-  ops.releasedir = releasedir;
-  ops.fsyncdir = fsyncdir;
+void add_dir_ops(Handlers& ops) {
+  ops[FUSE_OPENDIR] = opendir;
+  ops[FUSE_READDIR] = list;
+  ops[FUSE_READDIRPLUS] = list;
+  ops[FUSE_RELEASEDIR] = releasedir;
+  ops[FUSE_FSYNCDIR] = fsyncdir;
 }
 
 }  // namespace etcfs::fuse

@@ -74,17 +74,19 @@ void control(Request& req, unsigned command, fs::Handle session, const void* inp
   const auto in = argument<volume::SubmitArgument>(input, size);
   if (in.length > in.bytes.size()) return req.error(EINVAL);
   if (!may_control(req.caller(), {in.proof.data(), in.proof.size()})) return req.error(EPERM);
-  req.before_control();
+  req.options().before_control();
   const Result<void> done = req.fs().submit_control(session, {in.bytes.data(), in.length});
   if (!done) return req.error(done.error());
   req.payload(fuse_ioctl_out{});
 }
 
-void ioctl(fuse_req_t r, fuse_ino_t, unsigned int command, void*, fuse_file_info* fi, unsigned,
-           const void* input, size_t size, size_t) {
-  Request req(r);
+void ioctl(Request& req) {
+  const auto& in = req.arg<fuse_ioctl_in>();
+  const unsigned command = in.cmd;
+  const void* const input = req.after(sizeof in);
+  const std::size_t size = in.in_size;
   if (command == volume::kSubmitIoctl || command == volume::kPollIoctl)
-    return control(req, command, fi->fh, input, size);
+    return control(req, command, in.fh, input, size);
   if (command == FS_IOC_SETFLAGS) return set_flags(req, argument<std::uint32_t>(input, size));
   if (command == FS_IOC_FSSETXATTR) return set_flags(req, to_flags(argument<fsxattr>(input, size)));
   if (command != FS_IOC_GETFLAGS && command != FS_IOC_FSGETXATTR) return req.error(ENOTTY);
@@ -96,6 +98,6 @@ void ioctl(fuse_req_t r, fuse_ino_t, unsigned int command, void*, fuse_file_info
 
 }  // namespace
 
-void add_ioctl_ops(fuse_lowlevel_ops& ops) { ops.ioctl = ioctl; }
+void add_ioctl_ops(Handlers& ops) { ops[FUSE_IOCTL] = ioctl; }
 
 }  // namespace etcfs::fuse

@@ -6,34 +6,26 @@
 namespace etcfs::fuse {
 namespace {
 
-void getlk(fuse_req_t r, fuse_ino_t ino, fuse_file_info*, struct flock*) {
-  Request req(r);
+void getlk(Request& req) {
   const Result<fs::LockRequest> found =
-      req.fs().getlk(to_ino(ino), to_lock_request(req.arg<fuse_lk_in>()));
+      req.fs().getlk(req.ino(), to_lock_request(req.arg<fuse_lk_in>()));
   if (!found) return req.error(found.error());
   req.payload(to_lk_out(*found));
 }
 
-void set(fuse_req_t r, fuse_ino_t ino, bool wait) {
-  Request req(r, /*lock_wait=*/wait);
+void setlk(Request& req) {
   const auto& in = req.arg<fuse_lk_in>();
-  req.result(req.fs().setlk(req.caller(), to_ino(ino), in.fh, to_lock_request(in), wait));
-}
-
-void setlk(fuse_req_t r, fuse_ino_t ino, fuse_file_info*, struct flock*, int sleep) {
-  set(r, ino, sleep != 0);
-}
-
-void flock(fuse_req_t r, fuse_ino_t ino, fuse_file_info*, int op) {
-  set(r, ino, (op & LOCK_NB) == 0);
+  const bool wait = req.opcode() == FUSE_SETLKW;
+  if (wait) req.end_on_signal();
+  req.result(req.fs().setlk(req.caller(), req.ino(), in.fh, to_lock_request(in), wait));
 }
 
 }  // namespace
 
-void add_lock_ops(fuse_lowlevel_ops& ops) {
-  ops.getlk = getlk;
-  ops.setlk = setlk;
-  ops.flock = flock;
+void add_lock_ops(Handlers& ops) {
+  ops[FUSE_GETLK] = getlk;
+  ops[FUSE_SETLK] = setlk;
+  ops[FUSE_SETLKW] = setlk;
 }
 
 }  // namespace etcfs::fuse

@@ -1,5 +1,6 @@
 // Names: lookup, create and remove. (Opening files, also by CREATE: ops_file.)
 #include <cerrno>
+#include <cstdio>
 #include <string>
 
 #include "fuse/kernel_size.h"
@@ -10,75 +11,75 @@
 namespace etcfs::fuse {
 namespace {
 
-void lookup(fuse_req_t r, fuse_ino_t parent, const char* name) {
-  Request req(r);
-  const std::string_view asked = name;
+void lookup(Request& req) {
+  const std::string_view asked = req.after(0);
   // The daemon's own open by handle is meant for cached inodes and must not wait for a lock.
   if (asked == "." && is_own_question(req.caller().pid)) return req.error(ESTALE);
-  if (asked == ".") return req.entry(req.fs().lookup_handle(to_ino(parent)), /*named=*/false);
-  if (asked == "..") return req.entry(req.fs().lookup_parent(to_ino(parent)), /*named=*/false);
-  const Result<fs::Entry> entry = req.fs().lookup(req.caller(), to_ino(parent), name);
+  if (asked == ".") return req.entry(req.fs().lookup_handle(req.ino()), /*named=*/false);
+  if (asked == "..") return req.entry(req.fs().lookup_parent(req.ino()), /*named=*/false);
+  const Result<fs::Entry> entry = req.fs().lookup(req.caller(), req.ino(), asked);
   const bool absent = entry ? entry->ino == Ino{} : entry.error() == Reason::kNotFound;
   if (absent && meta::in_snapshots(req.ino()) && is_removal_lookup(req.caller().pid))
     return req.error(EROFS);
   req.entry(entry);
 }
 
-void forget_multi(fuse_req_t r, size_t count, fuse_forget_data* nodes) {
-  // Between two epochs there is no Filesystem, and the next one starts without counts.
-  if (fs::Filesystem* fs = static_cast<Context*>(fuse_req_userdata(r))->fs)
-    for (const fuse_forget_data& node : std::span(nodes, count))
-      if (!is_stand_in(node.ino)) fs->forget(to_ino(node.ino), node.nlookup);
-  fuse_reply_none(r);
+// Between two epochs there is no Filesystem, and the next one starts without counts.
+void forget_node(Request& req, std::uint64_t node, std::uint64_t lookups) {
+  if (req.has_fs() && !is_stand_in(node)) req.fs().forget(to_ino(node), lookups);
 }
 
-void forget(fuse_req_t r, fuse_ino_t ino, uint64_t lookups) {
-  fuse_forget_data node{ino, lookups};
-  forget_multi(r, 1, &node);
+void forget(Request& req) { forget_node(req, req.node(), req.arg<fuse_forget_in>().nlookup); }
+
+void batch_forget(Request& req) {
+  const auto& in = req.arg<fuse_batch_forget_in>();
+  const auto* first = reinterpret_cast<const fuse_forget_one*>(req.after(sizeof in));
+  for (const fuse_forget_one& node : std::span(first, in.count))
+    forget_node(req, node.nodeid, node.nlookup);
 }
 
-void readlink(fuse_req_t r, fuse_ino_t ino) {
-  Request req(r);
-  const Result<std::string> target = req.fs().readlink(to_ino(ino));
+void readlink(Request& req) {
+  const Result<std::string> target = req.fs().readlink(req.ino());
   if (!target) return req.error(target.error());
   req.bytes(std::as_bytes(std::span(*target)));
 }
 
-void mknod(fuse_req_t r, fuse_ino_t parent, const char* name, mode_t mode, dev_t rdev) {
-  Request req(r);
-  req.entry(req.fs().mknod(req.caller(), to_ino(parent), name, mode, rdev));
+void mknod(Request& req) {
+  const auto& in = req.arg<fuse_mknod_in>();
+  req.set_umask(in.umask);
+  req.entry(req.fs().mknod(req.caller(), req.ino(), req.after(sizeof in), in.mode, in.rdev));
 }
 
-void mkdir(fuse_req_t r, fuse_ino_t parent, const char* name, mode_t mode) {
-  Request req(r);
-  req.entry(req.fs().mkdir(req.caller(), to_ino(parent), name, mode & 07777));
+void mkdir(Request& req) {
+  const auto& in = req.arg<fuse_mkdir_in>();
+  req.set_umask(in.umask);
+  req.entry(req.fs().mkdir(req.caller(), req.ino(), req.after(sizeof in), in.mode & 07777));
 }
 
-void symlink(fuse_req_t r, const char* target, fuse_ino_t parent, const char* name) {
-  Request req(r);
-  req.entry(req.fs().symlink(req.caller(), to_ino(parent), name, target));
+void symlink(Request& req) {
+  const std::string_view name = req.after(0);
+  req.entry(req.fs().symlink(req.caller(), req.ino(), name, req.after(name.size() + 1)));
 }
 
-void link(fuse_req_t r, fuse_ino_t ino, fuse_ino_t new_parent, const char* new_name) {
-  Request req(r);
-  req.entry(req.fs().link(req.caller(), to_ino(ino), to_ino(new_parent), new_name));
+void link(Request& req) {
+  const auto& in = req.arg<fuse_link_in>();
+  req.entry(req.fs().link(req.caller(), to_ino(in.oldnodeid), req.ino(), req.after(sizeof in)));
 }
 
-void unlink(fuse_req_t r, fuse_ino_t parent, const char* name) {
-  Request req(r);
-  req.result(req.fs().unlink(req.caller(), to_ino(parent), name));
-}
+void unlink(Request& req) { req.result(req.fs().unlink(req.caller(), req.ino(), req.after(0))); }
 
-void rmdir(fuse_req_t r, fuse_ino_t parent, const char* name) {
-  Request req(r);
-  req.result(req.fs().rmdir(req.caller(), to_ino(parent), name));
-}
+void rmdir(Request& req) { req.result(req.fs().rmdir(req.caller(), req.ino(), req.after(0))); }
 
-void rename(fuse_req_t r, fuse_ino_t parent, const char* name, fuse_ino_t new_parent,
-            const char* new_name, unsigned int flags) {
-  Request req(r);
+// RENAME2 has flags after the argument of RENAME.
+void rename(Request& req) {
+  const bool has_flags = req.opcode() == FUSE_RENAME2;
+  const std::uint64_t new_parent = req.arg<fuse_rename_in>().newdir;
+  const unsigned flags = has_flags ? req.arg<fuse_rename2_in>().flags : 0;
+  const std::string_view name =
+      req.after(has_flags ? sizeof(fuse_rename2_in) : sizeof(fuse_rename_in));
+  const std::string_view new_name = name.data() + name.size() + 1;
   // Invalidations do not reach what the kernel caches under a stand-in.
-  if (is_stand_in(parent) || is_stand_in(new_parent)) return req.error(ESTALE);
+  if (is_stand_in(req.node()) || is_stand_in(new_parent)) return req.error(ESTALE);
   fs::RenameMode mode;
   const bool whiteout = (flags & RENAME_WHITEOUT) != 0;
   switch (flags & ~RENAME_WHITEOUT) {
@@ -94,24 +95,25 @@ void rename(fuse_req_t r, fuse_ino_t parent, const char* name, fuse_ino_t new_pa
     default:
       return req.error(EINVAL);
   }
-  req.result(req.fs().rename(req.caller(), to_ino(parent), name, to_ino(new_parent), new_name, mode,
-                             whiteout));
+  req.result(
+      req.fs().rename(req.caller(), req.ino(), name, to_ino(new_parent), new_name, mode, whiteout));
 }
 
 }  // namespace
 
-void add_namespace_ops(fuse_lowlevel_ops& ops) {
-  ops.lookup = lookup;
-  ops.forget = forget;
-  ops.forget_multi = forget_multi;
-  ops.readlink = readlink;
-  ops.mknod = mknod;
-  ops.mkdir = mkdir;
-  ops.symlink = symlink;
-  ops.link = link;
-  ops.unlink = unlink;
-  ops.rmdir = rmdir;
-  ops.rename = rename;
+void add_namespace_ops(Handlers& ops) {
+  ops[FUSE_LOOKUP] = lookup;
+  ops[FUSE_FORGET] = forget;
+  ops[FUSE_BATCH_FORGET] = batch_forget;
+  ops[FUSE_READLINK] = readlink;
+  ops[FUSE_MKNOD] = mknod;
+  ops[FUSE_MKDIR] = mkdir;
+  ops[FUSE_SYMLINK] = symlink;
+  ops[FUSE_LINK] = link;
+  ops[FUSE_UNLINK] = unlink;
+  ops[FUSE_RMDIR] = rmdir;
+  ops[FUSE_RENAME] = rename;
+  ops[FUSE_RENAME2] = rename;
 }
 
 }  // namespace etcfs::fuse

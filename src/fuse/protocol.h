@@ -1,14 +1,9 @@
-// The kernel's FUSE protocol and libfuse's low-level API, as far as used here. Only src/fuse/*.cc
-// include this.
+// The kernel's FUSE protocol, as far as used here. Only src/fuse/*.cc include this.
 //
-// Debian 12's headers know protocol 7.38; what is newer, or missing in libfuse 3.14, is named here.
+// Debian 12's headers know protocol 7.38; what is newer is named here.
 #pragma once
 
-#ifndef FUSE_USE_VERSION
-#define FUSE_USE_VERSION 314
-#endif
 #include <fcntl.h>
-#include <fuse3/fuse_lowlevel.h>
 #include <linux/fuse.h>
 #include <sys/ioctl.h>
 #include <sys/stat.h>

@@ -165,7 +165,7 @@ fs::SetAttr to_set_attr(const fuse_setattr_in& in) {
   if (in.valid & FATTR_UID) set.uid = in.uid;
   if (in.valid & FATTR_GID) set.gid = in.gid;
   if (in.valid & FATTR_SIZE) set.size = in.size;
-  set.handle = in.fh;  // 0 without one; libfuse has cleared FATTR_FH by now
+  set.handle = in.fh;  // 0 without one
   if (in.valid & FATTR_ATIME)
     set.atime = {(in.valid & FATTR_ATIME_NOW) != 0, wall_time(in.atime, in.atimensec)};
   if (in.valid & FATTR_MTIME)

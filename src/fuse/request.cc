@@ -2,59 +2,48 @@
 
 #include <sys/uio.h>
 
+#include <boost/container/small_vector.hpp>
 #include <cerrno>
 #include <optional>
 #include <utility>
-#include <vector>
 
-#include "fuse/ops.h"
 #include "fuse/reply.h"
 
 namespace etcfs::fuse {
 
-Request::Request(fuse_req_t req, bool lock_wait) : req_(req) {
-  Context& context = *static_cast<Context*>(fuse_req_userdata(req));
-  fs_ = context.fs;
-  again_ = context.again;
-  written_ = context.written;
-  header_ = static_cast<const fuse_in_header*>(context.raw);
-  caller_.uid = header_->uid;
-  caller_.gid = header_->gid;
-  caller_.pid = static_cast<std::int32_t>(header_->pid);
-  caller_.umask = fuse_req_ctx(req)->umask;
-  caller_.request = header_->unique & ~kResent;
+Request::Request(Connection& connection, const fuse_in_header& header,
+                 const KillWatch::Watched& watched, block::Buffer* written)
+    : connection_(connection),
+      header_(header),
+      watched_(watched),
+      fs_(connection.fs),
+      written_(written) {
+  caller_.uid = header.uid;
+  caller_.gid = header.gid;
+  caller_.pid = static_cast<std::int32_t>(header.pid);
+  caller_.request = header.unique & ~kResent;
   caller_.credentials = [this]() -> const fs::Credentials* {
     if (!std::exchange(credentials_read_, true))
       credentials_ = read_credentials(caller_.pid, caller_.uid);
     return credentials_ ? &*credentials_ : nullptr;
   };
-  if (lock_wait) {
-    caller_.interrupted = [req, abandoned = context.abandoned] {
-      return *abandoned || fuse_req_interrupted(req) != 0;
-    };
-  } else {
-    caller_.interrupted = [this] {
-      return fuse_req_interrupted(req_) != 0 && is_dying(caller_.pid);
-    };
-  }
+  caller_.interrupted = [this] {
+    if (ends_on_signal_) return watched_.abandoned() || watched_.interrupted();
+    return watched_.interrupted() && is_dying(caller_.pid);
+  };
 }
 
-// A killed fiber (the crash of a simulated node, never of a daemon) leaves without an answer.
-Request::~Request() = default;
-
-void Request::before_control() const {
-  static_cast<Context*>(fuse_req_userdata(req_))->before_control();
+bool Request::reply(int err, std::span<const iovec> payload) {
+  ETCFS_ASSERT(!replied_ && !must_repeat_);
+  replied_ = true;
+  return connection_.reply(header_.unique, err, payload);
 }
 
-void Request::error(int err) {
-  ETCFS_ASSERT(req_);
-  fuse_reply_err(std::exchange(req_, nullptr), err);
-}
+void Request::error(int err) { reply(err, {}); }
 
 void Request::error(Reason reason) {
   if (reason != Reason::kFenced) return error(errno_of(reason));
-  *again_ = true;
-  none();
+  must_repeat_ = true;
 }
 
 void Request::result(const Result<void>& result) {
@@ -66,25 +55,16 @@ void Request::result(const Result<void>& result) {
 }
 
 bool Request::bytes(std::span<const std::byte> bytes) {
-  ETCFS_ASSERT(req_);
-  return fuse_reply_buf(std::exchange(req_, nullptr), reinterpret_cast<const char*>(bytes.data()),
-                        bytes.size()) == 0;
+  const iovec part{const_cast<std::byte*>(bytes.data()), bytes.size()};
+  return reply(0, {&part, 1});
 }
 
-void Request::pieces(const fs::ReadReply& reply) {
-  ETCFS_ASSERT(req_);
-  if (reply.pieces.empty()) {
-    bytes({});
-    return;
-  }
-  std::vector<iovec> iov;
-  iov.reserve(reply.pieces.size());
-  for (auto piece : reply.pieces)
-    iov.push_back({const_cast<std::byte*>(piece.data()), piece.size()});
-  fuse_reply_iov(std::exchange(req_, nullptr), iov.data(), static_cast<int>(iov.size()));
+void Request::pieces(const fs::ReadReply& read) {
+  boost::container::small_vector<iovec, 4> parts;
+  for (auto piece : read.pieces)
+    parts.push_back({const_cast<std::byte*>(piece.data()), piece.size()});
+  reply(0, {parts.data(), parts.size()});
 }
-
-void Request::none() { fuse_reply_none(std::exchange(req_, nullptr)); }
 
 void Request::entry(const Result<fs::Entry>& entry, bool named) {
   if (!entry) return error(entry.error());
@@ -92,7 +72,7 @@ void Request::entry(const Result<fs::Entry>& entry, bool named) {
   if (entry->ino.v == 0 && entry->entry_timeout <= Nanos{0}) return error(ENOENT);
   fuse_entry_out out = to_entry_out(*entry);
   if (entry->stand_in)
-    out.nodeid = kStandInBit | Ino(entry->ino.family(), header_->unique >> 1 & kMaxIndex).v;
+    out.nodeid = kStandInBit | Ino(entry->ino.family(), header_.unique >> 1 & kMaxIndex).v;
   if (payload(out) && entry->ino.v != 0 && !entry->stand_in)
     fs_->add_reference(entry->ino, named ? ino() : Ino{});
 }

@@ -1,10 +1,12 @@
-// Request: one FUSE request while its handler runs. Made first thing in a handler, before any
-// blocking call; it ends with exactly one reply, which is sent in the moment that fs returned.
+// Request: one FUSE request while its handler runs. It ends with at most one reply, which is sent
+// in the moment that fs returned.
 //
 // A reply that the kernel no longer wants (the caller was killed, the mount is gone) is not an
 // error, except where it carried an open handle: the RELEASE will not come then. Those replies say
 // so.
 #pragma once
+
+#include <sys/uio.h>
 
 #include <cstddef>
 #include <span>
@@ -14,29 +16,56 @@
 #include "fs/filesystem.h"
 #include "fs/types.h"
 #include "fuse/caller_info.h"
+#include "fuse/kill_watch.h"
 #include "fuse/protocol.h"
+#include "fuse/session.h"
 
 namespace etcfs::fuse {
 
+// What handlers need from the session.
+class Connection {
+ public:
+  // `error` is 0 or a positive errno. False: the kernel did not take the reply.
+  virtual bool reply(std::uint64_t unique, int error, std::span<const iovec> payload) = 0;
+
+  fs::Filesystem* fs;  // null between two epochs
+  const SessionOptions options;
+
+ protected:
+  Connection(fs::Filesystem& filesystem, SessionOptions opts)
+      : fs(&filesystem), options(std::move(opts)) {}
+  ~Connection() = default;
+};
+
 class Request {
  public:
-  // lock_wait: a signal alone ends it; anything else completes unless its caller is dying.
-  explicit Request(fuse_req_t req, bool lock_wait = false);
+  // `written` has the bytes of a WRITE. If it is null, they follow the argument.
+  Request(Connection& connection, const fuse_in_header& header, const KillWatch::Watched& watched,
+          block::Buffer* written);
   Request(const Request&) = delete;
   Request& operator=(const Request&) = delete;
-  ~Request();
 
+  bool has_fs() const { return fs_ != nullptr; }  // false only for a request without a reply
   fs::Filesystem& fs() const { return *fs_; }
+  const SessionOptions& options() const { return connection_.options; }
   const fs::Caller& caller() const { return caller_; }
-  Ino ino() const { return to_ino(header_->nodeid); }
-  block::Buffer* written() const { return written_; }  // see Context
-  // The argument as the kernel sent it. libfuse has checked nothing: see fits().
+  std::uint32_t opcode() const { return header_.opcode; }
+  std::uint64_t node() const { return header_.nodeid; }
+  Ino ino() const { return to_ino(header_.nodeid); }
+  block::Buffer* written() const { return written_; }
+  // The argument as the kernel sent it.
   template <class T>
   const T& arg() const {
-    return *reinterpret_cast<const T*>(header_ + 1);
+    return argument<T>(header_);
   }
+  // What follows an argument of that size: names, each with a final NUL, or data.
+  const char* after(std::size_t argument_bytes) const { return &arg<char>() + argument_bytes; }
 
-  void before_control() const;  // see SessionOptions; blocks
+  void set_umask(std::uint32_t mask) { caller_.umask = mask; }
+  // Any signal ends the wait for a lock. Other requests complete unless their caller is dying.
+  void end_on_signal() { ends_on_signal_ = true; }
+  // True if the handler has sent no reply, because the node's epoch was over before it began.
+  bool must_repeat() const { return must_repeat_; }
 
   void error(int err);
   void error(Reason reason);  // kFenced: no answer; the session has it done by the next Filesystem
@@ -46,18 +75,20 @@ class Request {
   bool payload(const T& pod) {
     return bytes(std::as_bytes(std::span<const T, 1>(&pod, 1)));
   }
-  void pieces(const fs::ReadReply& reply);
-  void none();
+  void pieces(const fs::ReadReply& read);
 
   void entry(const Result<fs::Entry>& entry, bool named = true);  // named: an entry of ino()
   void attr(const Result<fs::AttrReply>& attr);
 
  private:
-  fuse_req_t req_;  // null once replied
-  fs::Filesystem* fs_;
-  bool* again_;
-  block::Buffer* written_;
-  const fuse_in_header* header_;
+  bool reply(int err, std::span<const iovec> payload);
+
+  Connection& connection_;
+  const fuse_in_header& header_;
+  const KillWatch::Watched& watched_;
+  fs::Filesystem* const fs_;
+  block::Buffer* const written_;
+  bool replied_ = false, must_repeat_ = false, ends_on_signal_ = false;
   fs::Caller caller_;
   bool credentials_read_ = false;
   std::optional<fs::Credentials> credentials_;

@@ -18,9 +18,7 @@
 #include "fuse/barrier/sync_barrier.h"
 #include "fuse/init.h"
 #include "fuse/notifier.h"
-#include "fuse/ops.h"
 #include "fuse/protocol.h"
-#include "fuse/raw_ops.h"
 #include "fuse/session_impl.h"
 #include "fuse/tracking/request_tracker.h"
 
@@ -44,72 +42,32 @@ void touch_pages(std::span<std::byte> memory) {
   bytes[memory.size() - 1] = bytes[memory.size() - 1];
 }
 
+// The argument of an older kernel is shorter.
+fuse_init_in init_argument(std::span<const std::byte> request) {
+  const std::span<const std::byte> sent = request.subspan(sizeof(fuse_in_header));
+  fuse_init_in in{};
+  std::memcpy(&in, sent.data(), std::min(sizeof in, sent.size()));
+  return in;
+}
+
 bool is_direct_io(const fuse_in_header& header) {
   if (header.opcode == FUSE_READ) return fuse::argument<fuse_read_in>(header).flags & O_DIRECT;
   return header.opcode == FUSE_WRITE && (fuse::argument<fuse_write_in>(header).flags & O_DIRECT);
 }
 
-void log_libfuse(fuse_log_level level, const char* format, va_list args) {
-  char text[512];
-  std::vsnprintf(text, sizeof text, format, args);
-  std::string_view line(text);
-  while (line.ends_with('\n')) line.remove_suffix(1);
-  if (level <= FUSE_LOG_WARNING) {
-    ETCFS_LOG_WARN("libfuse", log::field("says", line));
-  } else {
-    ETCFS_LOG_DEBUG("libfuse", log::field("says", line));
-  }
-}
-
 }  // namespace
 
-ssize_t Session::Impl::write_reply(int fd, iovec* iov, int count, void* userdata) {
+bool Session::Impl::reply(std::uint64_t unique, int error, std::span<const iovec> payload) {
   const rt::NoBlockScope no_block;
-  // libfuse gives what fuse_session_new() got: the Context.
-  auto& self = *static_cast<Impl*>(static_cast<Context*>(userdata));
-  if (self.init && count == 2 && static_cast<fuse_out_header*>(iov[0].iov_base)->error == 0) {
-    auto& out = *static_cast<fuse_init_out*>(iov[1].iov_base);
-    complete_init(*self.init, self.options, out);
-  }
-  const auto& header = *static_cast<const fuse_out_header*>(iov[0].iov_base);
-  if (self.swallow) return header.len;
-  if (header.error == -EIO) metrics::add(metrics::Counter::kIoErrors);
-  if (header.error == -EDQUOT) metrics::add(metrics::Counter::kRefusedByQuota);
-  if (header.error == -ENOSPC) metrics::add(metrics::Counter::kRefusedForSpace);
-  if (self.options.memory) self.options.memory->commit();  // all that has led to this answer
-  if (self.options.die_one_in && self.runtime.random_below(self.options.die_one_in) == 0)
-    ::raise(SIGKILL);
-  const ssize_t written = ::writev(fd, iov, count);
-  if (self.fs) self.fs->answered(header.unique & ~kResent);
-  if (self.options.losses) self.options.losses->reply_sent();
-  return written;
-}
-
-Result<void> Session::Impl::make_session() {
-  fuse_lowlevel_ops ops{};
-  add_namespace_ops(ops);
-  add_attr_ops(ops);
-  add_dir_ops(ops);
-  add_file_ops(ops);
-  add_ioctl_ops(ops);
-  add_lock_ops(ops);
-  add_raw_ops(ops);
-  fuse_set_log_func(log_libfuse);
-  char name[] = "etcfs";
-  char* argv[] = {name, nullptr};
-  fuse_args args = FUSE_ARGS_INIT(1, argv);
-  session = fuse_session_new(&args, &ops, sizeof ops, static_cast<Context*>(this));
-  fuse_opt_free_args(&args);
-  if (!session) return Reason::kNoMemory;
-  fuse_custom_io io{};
-  io.writev = &Impl::write_reply;
-  io.read = [](int from, void* into, size_t n, void*) { return ::read(from, into, n); };
-  if (const int result = fuse_session_custom_io(session, &io, fd); result != 0) {
-    fuse_session_destroy(std::exchange(session, nullptr));
-    if (result == -ENOMEM) return Reason::kNoMemory;
-    return Err(Reason::kNotSupported, "this libfuse was built without custom I/O");
-  }
-  return {};
+  if (error == EIO) metrics::add(metrics::Counter::kIoErrors);
+  if (error == EDQUOT) metrics::add(metrics::Counter::kRefusedByQuota);
+  if (error == ENOSPC) metrics::add(metrics::Counter::kRefusedForSpace);
+  if (options.memory) options.memory->commit();  // all that has led to this answer
+  if (options.die_one_in && runtime.random_below(options.die_one_in) == 0) ::raise(SIGKILL);
+  const bool taken = send_reply_parts(fd, unique, error, payload);
+  if (fs) fs->answered(unique & ~kResent);
+  if (options.losses) options.losses->reply_sent();
+  return taken;
 }
 
 // An ending session leaves requests unanswered, DESTROY among them. They stay in the journal.
@@ -118,18 +76,14 @@ void Session::Impl::release(const RequestBuffer& buffer) {
   if (!gone && !stopping) journal->release(buffer.slot);
 }
 
-// Repeats INIT for libfuse, and starts the requests that earlier processes left unanswered.
+// Starts the requests that earlier processes left unanswered.
 void Session::Impl::resume_mount() {
-  RequestBuffer first{journal->acquire()};
-  std::memcpy(first.data(), inherited_init.data(), inherited_init.size());
-  swallow = true;
-  serve(first, inherited_init.size());
-  swallow = false;
-  release(first);
+  kernel = features_of(init_argument(inherited_init));
+  if (options.memory) keep_init(*options.memory, inherited_init.data(), inherited_init.size());
+  ready = true;
   for (const RequestJournal::Slot slot : journal->take_unanswered())
     group.spawn([this, slot] {
       RequestBuffer buffer{.slot = slot, .replayed = true};
-      written = nullptr;
       serve(buffer, slot.header().len);
       release(buffer);
     });
@@ -188,7 +142,7 @@ ssize_t Session::Impl::read_staged(RequestBuffer& buffer) {
   if (rest >= kLargeWrite &&
       reinterpret_cast<const fuse_in_header*>(buffer.data())->opcode == FUSE_WRITE) {
     std::swap(buffer.written, staging);
-    written = &buffer.written;
+    buffer.staged = true;
     return n;
   }
   if (rest >= kCostlyCopy && !buffer.touched && touched_slots < kMostTouchedSlots) {
@@ -204,7 +158,7 @@ ssize_t Session::Impl::read_staged(RequestBuffer& buffer) {
 Session::Impl::Got Session::Impl::read_request(RequestBuffer& buffer, std::size_t& bytes) {
   for (;;) {
     counters.reads++;
-    written = nullptr;
+    buffer.staged = false;
     const ssize_t n = stage_payload(buffer) ? read_staged(buffer)
                                             : ::read(fd, buffer.data(), kRequestBufferBytes);
     if (n >= static_cast<ssize_t>(sizeof(fuse_in_header))) {
@@ -284,10 +238,8 @@ void Session::Impl::await_turn(const RequestBuffer& buffer) {
   if (!is_direct_io(header)) return;
   const bool deep = header.opcode == FUSE_READ && handling > 0;
   if (!deep && !fair_share.has_waiters() && !(contended && more_hint > 0)) return;
-  block::Buffer* const payload = written;
   wake_reader();
   fair_share.wait_for_turn(header.nodeid);
-  written = payload;
 }
 
 void Session::Impl::serve(RequestBuffer& request, std::size_t bytes) {
@@ -306,25 +258,26 @@ void Session::Impl::serve(RequestBuffer& request, std::size_t bytes) {
     return end_connection("unmounted");
   }
   if (header.opcode == FUSE_SYNCFS && options.barrier) return reply_raw(header, ENOSYS);
+  if (header.opcode == FUSE_INIT) return answer_init({buffer, bytes});
+  if (header.opcode == FUSE_INTERRUPT)
+    return kill_watch.interrupt(fuse::argument<fuse_interrupt_in>(header).unique);
   if (answer_search(header) || answer_refusal(header)) return;
-  if (header.opcode != FUSE_INIT) {
-    const TrackedRequest tracked(options.tracker, {buffer, bytes});
-    handle(request, bytes);
-    return;
-  }
-  fuse_init_in in{};
-  std::memcpy(&in, buffer + sizeof header, std::min(sizeof in, bytes - sizeof header));
-  init = in;
-  kernel = features_of(in);
-  if (options.memory) keep_init(*options.memory, buffer, bytes);
-  fuse_buf buf{};
-  buf.mem = buffer;
-  buf.size = bytes;
-  raw = buffer;
-  fuse_session_process_buf(session, &buf);
-  init.reset();
-  if (fuse_session_exited(session))
+  const TrackedRequest tracked(options.tracker, {buffer, bytes});
+  handle(request);
+}
+
+void Session::Impl::answer_init(std::span<const std::byte> request) {
+  const std::uint64_t unique = reinterpret_cast<const fuse_in_header*>(request.data())->unique;
+  const fuse_init_in in = init_argument(request);
+  std::optional<fuse_init_out> out = init_reply(in, options);
+  if (!out) {
+    reply(unique, EPROTO, {});
     return end_connection("the kernel's FUSE protocol does not fit");
+  }
+  kernel = features_of(in);
+  if (options.memory) keep_init(*options.memory, request.data(), request.size());
+  const iovec part{&*out, sizeof *out};
+  reply(unique, 0, {&part, 1});
   ready = true;
   ready_changed.notify_all();
 }
@@ -349,22 +302,17 @@ Session::Session(rt::Runtime& runtime, fs::Filesystem& fs, SessionOptions option
     : impl_(std::make_unique<Impl>(runtime, fs, options)) {}
 
 Session::~Session() {
-  if (impl_->session) fuse_session_destroy(impl_->session);
+  if (impl_->fd >= 0) ::close(impl_->fd);
 }
 
-Result<void> Session::start(int fd, std::function<void()> gone) {
+void Session::start(int fd, std::function<void()> gone) {
   ETCFS_ASSERT(impl_->fd < 0);
   impl_->fd = fd;
   impl_->on_gone = std::move(gone);
-  if (Result<void> made = impl_->make_session(); !made) {
-    ::close(fd);
-    return made;
-  }
   impl_->journal.emplace(impl_->options.request_journal, fd);
   if (!impl_->inherited_init.empty()) impl_->resume_mount();
   impl_->runtime.add_poll(fd, [impl = impl_.get()] { impl->wake_reader(); });
   if (impl_->fs) impl_->fs->kernel_asks_again();
-  return {};
 }
 
 void Session::go_on(std::vector<std::byte> init) { impl_->inherited_init = std::move(init); }
@@ -381,7 +329,7 @@ void Session::stop() {
   Impl& s = *impl_;
   s.stopping = true;
   s.resumed.notify_all();
-  if (!s.session) return;
+  if (s.fd < 0) return;
   if (!s.gone) s.runtime.remove_poll(s.fd);
   for (Impl::Worker* worker : std::exchange(s.idle, {})) {
     worker->woken = true;
@@ -389,7 +337,7 @@ void Session::stop() {
     s.readers++;
   }
   s.group.wait();
-  fuse_session_destroy(std::exchange(s.session, nullptr));  // closes the descriptor
+  ::close(std::exchange(s.fd, -1));
 }
 
 }  // namespace etcfs::fuse

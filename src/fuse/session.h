@@ -6,9 +6,7 @@
 // The descriptor is not cloned and not shared with a thread. The answer goes out in the moment in
 // which fs returned, since the session's handlers do nothing in between.
 //
-// libfuse 3.14 parses requests; what it does not know of the protocol (killpriv v2, nanosecond
-// validity, parallel direct writes, flags of opens) is read from and written to the raw messages.
-// Its INIT reply is completed on its way out.
+// The session speaks the kernel's protocol itself (docs/decisions/0009-fuse-protocol.md).
 //
 // A fuseblk mount ends with DESTROY, for which umount(2) waits. The session reports the mount as
 // gone and leaves that request unanswered: umount returns when the node has exited.
@@ -69,10 +67,10 @@ class Session {
   Session(rt::Runtime& runtime, fs::Filesystem& fs, SessionOptions options = {});
   ~Session();  // after stop(), or without start()
 
-  // Serves the mount behind `fd`, an O_NONBLOCK descriptor of /dev/fuse, which it owns from here on
-  // also when this fails. `gone` runs once, on the runtime thread, when the kernel has ended the
-  // connection (umount, abort); it must not block. kNoMemory.
-  Result<void> start(int fd, std::function<void()> gone);
+  // Serves the mount behind `fd`, an O_NONBLOCK descriptor of /dev/fuse, which it owns from here
+  // on. `gone` runs once, on the runtime thread, when the kernel has ended the connection (umount,
+  // abort); it must not block.
+  void start(int fd, std::function<void()> gone);
   // Before start(), where another process has served this mount until now: its INIT request.
   void go_on(std::vector<std::byte> init);
   // Blocks until the kernel's INIT has been answered; false: the deadline came, or the mount is

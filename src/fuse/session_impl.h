@@ -16,9 +16,9 @@
 #include "block/device.h"
 #include "fuse/caller_info.h"
 #include "fuse/kill_watch.h"
-#include "fuse/ops.h"
-#include "fuse/scheduling/fair_share.h"
 #include "fuse/recovery/request_journal.h"
+#include "fuse/request.h"
+#include "fuse/scheduling/fair_share.h"
 #include "fuse/session.h"
 
 namespace etcfs::fuse {
@@ -29,16 +29,14 @@ struct RequestBuffer {
   RequestJournal::Slot slot;
   bool replayed = false;  // an earlier process has read the request
   bool touched = false;   // all pages of the slot are mapped
+  bool staged = false;    // the request is a large WRITE, whose bytes are in `written`
   // Where the bytes of a large WRITE are, if it was staged: the file takes them over as they are.
   block::Buffer written;
 };
 
-struct Session::Impl : Context {
+struct Session::Impl final : Connection {
   Impl(rt::Runtime& rt, fs::Filesystem& filesystem, SessionOptions opts)
-      : Context{&filesystem, opts.local_locks, opts.before_control},
-        runtime(rt),
-        options(opts),
-        group(rt, "fuse") {}
+      : Connection(filesystem, std::move(opts)), runtime(rt), group(rt, "fuse") {}
 
   // A fiber that reads and serves.
   struct Worker {
@@ -46,7 +44,6 @@ struct Session::Impl : Context {
     bool woken = false;
   };
 
-  Result<void> make_session();
   void wake_reader();
   void work();
   bool wait_for_work(Worker& self);
@@ -56,7 +53,8 @@ struct Session::Impl : Context {
   ssize_t read_staged(RequestBuffer& buffer);
   void await_turn(const RequestBuffer& buffer);
   void serve(RequestBuffer& buffer, std::size_t bytes);
-  void handle(RequestBuffer& buffer, std::size_t bytes);
+  void answer_init(std::span<const std::byte> request);
+  void handle(RequestBuffer& buffer);
   bool answer_refusal(const fuse_in_header& header);
   bool answer_search(const fuse_in_header& header);
   bool answer_barred(const fuse_in_header& header);
@@ -67,18 +65,16 @@ struct Session::Impl : Context {
   bool answer_paused(const fuse_in_header& header);
   void reply_raw(const fuse_in_header& header, int error, std::span<const std::byte> payload = {});
   void end_connection(std::string_view why);
-  static ssize_t write_reply(int fd, iovec* iov, int count, void* userdata);
+  bool reply(std::uint64_t unique, int error, std::span<const iovec> payload) override;
 
   void resume_mount();
   void release(const RequestBuffer& buffer);
 
   rt::Runtime& runtime;
-  const SessionOptions options;
   std::optional<RequestJournal> journal;  // from start() on
   rt::Group group;
   FairShare fair_share{group};
-  fuse_session* session = nullptr;
-  int fd = -1;
+  int fd = -1;  // from start() until stop()
   std::function<void()> on_gone;
   bool gone = false;
   bool stopping = false;
@@ -104,9 +100,7 @@ struct Session::Impl : Context {
   unsigned touched_slots = 0;
 
   KernelFeatures kernel;
-  std::optional<fuse_init_in> init;       // while INIT is being answered
   std::vector<std::byte> inherited_init;  // not empty: of a mount that another process has served
-  bool swallow = false;                   // the kernel has had this answer from that one
   bool ready = false;
   rt::Condition ready_changed;
 };

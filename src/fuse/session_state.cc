@@ -14,7 +14,7 @@
 #include "fuse/barrier/sync_barrier.h"
 #include "fuse/holders/lock_holders.h"
 #include "fuse/notifier.h"
-#include "fuse/raw_ops.h"
+#include "fuse/ops.h"
 #include "fuse/reply.h"
 #include "fuse/request.h"
 #include "fuse/session_impl.h"
@@ -38,7 +38,7 @@ bool is_mapped_write(const fuse_in_header& header) {
 bool Session::Impl::answer_refusal(const fuse_in_header& header) {
   const bool mapped = stale_pages && is_mapped_write(header);
   if (!refusal && !mapped) return false;
-  if (header.opcode == FUSE_INIT || takes_no_reply(header)) return false;
+  if (takes_no_reply(header)) return false;
   if (!failed || !answer_paused(header)) reply_raw(header, errno_of(refusal.value_or(Reason::kIo)));
   return true;
 }
@@ -160,14 +160,9 @@ bool Session::Impl::keep(const fuse_in_header& header) {
 
 // All that a Filesystem answers. What it could not begin, because its epoch was over, the next one
 // does.
-void Session::Impl::handle(RequestBuffer& request, std::size_t bytes) {
-  std::byte* const buffer = request.data();
-  block::Buffer* const large = std::exchange(written, nullptr);
-  const auto& header = *reinterpret_cast<const fuse_in_header*>(buffer);
+void Session::Impl::handle(RequestBuffer& request) {
+  const fuse_in_header& header = request.slot.header();
   const bool plain = takes_no_reply(header);
-  fuse_buf buf{};
-  buf.mem = buffer;
-  buf.size = bytes;
   if (!is_mapped_write(header))  // any process may have changed those pages
     fs::RequestContext::current()->set_caller(static_cast<std::int32_t>(header.pid));
   KillWatch::Watched watched(kill_watch, header);
@@ -182,22 +177,19 @@ void Session::Impl::handle(RequestBuffer& request, std::size_t bytes) {
     if (paused && !plain) continue;
     if (header.opcode == FUSE_RELEASE && options.holders)
       options.holders->note_closed(argument<fuse_release_in>(header).fh);
-    bool over = false;
     const std::uint64_t before = tenure;
     handling++;
     if (fs && options.barrier) fs->set_synchronous(!options.barrier->is_armed());
     const bool done = fs && answer_again(*fs, options.memory, fd, header);
-    raw = buffer;
-    written = large;
-    again = &over;
-    abandoned = &watched.abandoned();
     // Read by a process that died before it had begun with it. Who waits for a lock may stand in
     // the file's list since then: only the handler takes him out.
     const bool locks = header.opcode == FUSE_SETLK || header.opcode == FUSE_SETLKW;
     const bool repeated = request.replayed || (header.unique & kResent) != 0;
     const bool left = !done && !locks && repeated && answer_dying(header);
     if (fs && follows_earlier_replies(header)) fs->asked_by(static_cast<std::int32_t>(header.pid));
-    if (!done && !left) dispatch(session, buf);
+    Request req(*this, header, watched, request.staged ? &request.written : nullptr);
+    if (!done && !left) dispatch(req);
+    const bool over = req.must_repeat();
     if (watched.abandoned() && !over && file_changed_by(header) != Ino{})
       fs->invalidate_kernel_copy(file_changed_by(header));
     if (--handling == 0) handled.notify_all();
@@ -238,7 +230,7 @@ void Session::resume(fs::Filesystem& fs, bool fail_changes) {
 void Session::hold_unmount(bool hold) {
   Impl& s = *impl_;
   s.hold_destroy = hold;
-  if (hold || !s.destroy || !s.session) return;
+  if (hold || !s.destroy || s.fd < 0) return;
   s.reply_raw(*s.destroy, 0);
   s.destroy.reset();
 }

@@ -66,7 +66,7 @@ LIBRARIES = (
     (re.compile(r"^(grpc|grpcpp|grpc\+\+)/|\.grpc\.pb\.h$"), ("src/meta/etcd", "src/csi")),
     (re.compile(r"\.pb\.h$"), ("src/meta/schema", "src/meta/etcd", "src/csi")),
     (re.compile(r"^google/protobuf/"), ("src/meta/schema", "src/meta/etcd")),
-    (re.compile(r"^(fuse3/)?fuse(_lowlevel|_kernel|_opt|_common)?\.h$"), ("src/fuse",)),
+    (re.compile(r"^(fuse3/)?fuse(_lowlevel|_kernel|_opt|_common)?\.h$"), ()),
     (re.compile(r"^liburing"), ("src/block",)),
 )
 

@@ -36,7 +36,7 @@ from case import DEADLINE_S, Case, debian12_with_package, guide_step, options, p
 from testbed import REPO, run
 
 # What the programs of earlier releases need. An unoptimized build also links to libatomic.
-SYSTEM_LIBRARIES = ("libarchive13 libatomic1 libboost-context1.74.0 libfmt9 libfuse3-3 libgrpc++1.51 libmicrohttpd12 "
+SYSTEM_LIBRARIES = ("libarchive13 libatomic1 libboost-context1.74.0 libfmt9 libgrpc++1.51 libmicrohttpd12 "
                     "libprometheus-cpp-core1.0 libspdlog1.10 libtomlplusplus3 liburing2")
 
 

@@ -188,8 +188,7 @@ Result<void> FuseFrontend::mount(fs::Filesystem& fs, const std::string& uuid) {
 Result<void> FuseFrontend::serve() {
   if (barrier_ && is_fuseblk())  // before the first change is acknowledged
     barrier_->start(parse_device(device_), [this] { session_->sync_for_barrier(); });
-  ETCFS_CHECK(
-      session_->start(session_fd_, [this] { d_.state.note_unmounted(); }).context("FUSE session"));
+  session_->start(session_fd_, [this] { d_.state.note_unmounted(); });
   if (!session_->wait_ready(rt::now() + kInitTimeout))
     return Err(Reason::kTimeout, "the kernel did not finish the mount");
   const fuse::KernelFeatures& features = session_->kernel();

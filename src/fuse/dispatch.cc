@@ -1,0 +1,32 @@
+// The table of request handlers.
+#include <cerrno>
+
+#include "fuse/ops.h"
+#include "fuse/request.h"
+
+namespace etcfs::fuse {
+namespace {
+
+Handlers all_handlers() {
+  Handlers ops{};
+  add_namespace_ops(ops);
+  add_attr_ops(ops);
+  add_dir_ops(ops);
+  add_file_ops(ops);
+  add_ioctl_ops(ops);
+  add_lock_ops(ops);
+  return ops;
+}
+
+}  // namespace
+
+// After ENOSYS the kernel uses its own fallback and does not send that opcode again. EtcFS relies
+// on this for POLL, BMAP and ACCESS.
+void dispatch(Request& req) {
+  static const Handlers handlers = all_handlers();
+  const std::uint32_t opcode = req.opcode();
+  if (opcode >= handlers.size() || !handlers[opcode]) return req.error(ENOSYS);
+  handlers[opcode](req);
+}
+
+}  // namespace etcfs::fuse
