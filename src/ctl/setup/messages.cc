@@ -70,10 +70,6 @@ const Member* member_at(const std::vector<Member>& members, const std::string& p
   return found == members.end() ? nullptr : &*found;
 }
 
-const Member* Survey::member_at(const std::string& peer_url) const {
-  return setup::member_at(members, peer_url);
-}
-
 const Node* Survey::node(const std::string& name) const {
   const auto found = std::ranges::find(nodes, name, &Node::name);
   return found == nodes.end() ? nullptr : &*found;

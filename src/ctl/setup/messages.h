@@ -59,7 +59,6 @@ struct Survey {
   std::vector<Node> nodes;
   std::string uuid;  // of the filesystem, if there is one
 
-  const Member* member_at(const std::string& peer_url) const;
   const Node* node(const std::string& name) const;
 };
 

@@ -79,7 +79,7 @@ Result<void> check_hosts(Coordinator& c, const Description& planned,
   request.description = planned;
   for (const Host& host : hosts) request.running.push_back(host.id);
   for (const Host& host : planned.hosts)
-    if (const Member* member = c.survey().member_at(planned.peer_url(host));
+    if (const Member* member = member_at(c.survey().members, planned.peer_url(host));
         member && member->healthy)
       request.running.push_back(host.id);
   for (const Host& host : hosts) {

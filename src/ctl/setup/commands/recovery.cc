@@ -23,7 +23,7 @@ bool is_named(const std::vector<std::string>& names, const Host& host) {
 }
 
 const Member* replying_member(const Coordinator& c, const Host& host) {
-  const Member* const member = c.survey().member_at(c.description().peer_url(host));
+  const Member* const member = member_at(c.survey().members, c.description().peer_url(host));
   return host.member && member && !member->version.empty() ? member : nullptr;
 }
 

@@ -28,7 +28,7 @@ std::string state_of(const Member* member, bool has_quorum) {
 HostReport report_of(const Coordinator& c, const Host& host) {
   const bool has_quorum = c.survey().no_quorum.empty();
   const Member* const member =
-      host.member ? c.survey().member_at(c.description().peer_url(host)) : nullptr;
+      host.member ? member_at(c.survey().members, c.description().peer_url(host)) : nullptr;
   const Node* const node = c.survey().node(host.name);
   return {host, member ? *member : Member(), host.member ? state_of(member, has_quorum) : "",
           !host.disk   ? ""

@@ -79,7 +79,7 @@ const Member* Reshaping::member_of(const Host& host) const {
   for (const Host& other : planned_.hosts)
     if (other.id != host.id && other.address == host.address && other.stage == Stage::kLeaving)
       return nullptr;
-  return host.member ? c_.survey().member_at(planned_.peer_url(host)) : nullptr;
+  return host.member ? member_at(c_.survey().members, planned_.peer_url(host)) : nullptr;
 }
 
 // This command's joiners, and the active hosts that are to become members.

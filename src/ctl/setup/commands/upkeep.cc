@@ -48,7 +48,7 @@ Result<void> on_each_member(Coordinator& c, std::string_view title, Step step) {
   std::vector<Host> members = hosts_with(c.description().active(), &Host::member);
   const std::vector<Host> missed = unreachable_among(c, members);
   std::ranges::stable_partition(members, [&c](const Host& host) {
-    const Member* const member = c.survey().member_at(c.description().peer_url(host));
+    const Member* const member = member_at(c.survey().members, c.description().peer_url(host));
     return !member || !member->leader;
   });
   for (const Host& host : c.reachable(members)) ETCFS_CHECK(c.run(title, step, {host}));
@@ -86,7 +86,7 @@ Result<void> upgrade_members(Coordinator& c) {
   ETCFS_CHECK(c.open_with_quorum());
   const std::uint64_t quota = c.options().quota_bytes;
   for (const Host& host : hosts_with(c.description().active(), &Host::member)) {
-    const Member* const member = c.survey().member_at(c.description().peer_url(host));
+    const Member* const member = member_at(c.survey().members, c.description().peer_url(host));
     if (!member || !member->healthy)
       return invalid("the etcd member on " + host.name + " is not healthy");
     if (const auto remote = c.reach(host))

@@ -200,7 +200,7 @@ Result<void> survey_cluster(const StepContext& c) {
   const Description& d = c.description();
   for (;;) {
     const auto host = std::ranges::find_if(d.hosts, [&](const Host& candidate) {
-      return candidate.member && !survey.member_at(d.peer_url(candidate));
+      return candidate.member && !member_at(survey.members, d.peer_url(candidate));
     });
     if (host == d.hosts.end()) return {};
     Member& member = survey.members.emplace_back(Member{
