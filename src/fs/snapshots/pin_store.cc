@@ -83,7 +83,8 @@ Result<std::vector<meta::PutOp>> PinStore::toggle(SnapshotId member,
 }
 
 // No pin changes while the intent exists, except through its owner.
-Result<std::vector<meta::PutOp>> PinStore::join_chain(const StoredJob& intent, VolumeId lineage,
+Result<std::vector<meta::PutOp>> PinStore::join_chain(SnapshotId id, Revision intent,
+                                                      VolumeId lineage,
                                                       std::span<const meta::PutOp> records) const {
   using Records = std::vector<meta::PutOp>;
   if (const Result<void> enabled = d_.limits.require_feature(meta::kFeatureRetention); !enabled)
@@ -97,8 +98,8 @@ Result<std::vector<meta::PutOp>> PinStore::join_chain(const StoredJob& intent, V
     return Records();
   }
   ETCFS_CHECK(previous);
-  meta::Txn txn{.compares = {unchanged(keys_.intent(), intent.modified)},
-                .success = {meta::PutOp{keys_.chain_member(lineage, intent.record.snapshot)}}};
+  meta::Txn txn{.compares = {unchanged(keys_.intent(), intent)},
+                .success = {meta::PutOp{keys_.chain_member(lineage, id)}}};
   if (!newest->empty()) txn.success.emplace_back(meta::PutOp{newest->front().key});
   for (bool unknown = true; std::exchange(unknown, false);) {
     ETCFS_TRY(const auto stored, d_.writer.attempt(txn, &unknown));
@@ -107,12 +108,11 @@ Result<std::vector<meta::PutOp>> PinStore::join_chain(const StoredJob& intent, V
   return Reason::kConflict;
 }
 
-Result<std::set<ArenaNo>> PinStore::add(const StoredJob& intent, VolumeId lineage,
+Result<std::set<ArenaNo>> PinStore::add(SnapshotId id, Revision intent, VolumeId lineage,
                                         std::uint64_t arena_blocks,
                                         const block::BlockSet& blocks) const {
-  std::vector<meta::PutOp> records =
-      volume::pin_records(keys_, arena_blocks, intent.record.snapshot, blocks);
-  ETCFS_TRY(std::vector<meta::PutOp> previous, join_chain(intent, lineage, records));
+  std::vector<meta::PutOp> records = volume::pin_records(keys_, arena_blocks, id, blocks);
+  ETCFS_TRY(std::vector<meta::PutOp> previous, join_chain(id, intent, lineage, records));
   bool previous_is_known = false;  // to all nodes; an aborted snapshot has no record
   if (const auto key = previous.empty() ? std::nullopt : keys_.parse(previous[0].key)) {
     ETCFS_TRY(const auto record, d_.catalog.get(keys_.snapshot(key->snapshot)));
@@ -120,7 +120,7 @@ Result<std::set<ArenaNo>> PinStore::add(const StoredJob& intent, VolumeId lineag
   }
   std::set<ArenaNo> changed;
   volume::BulkWriter writer(d_.kv, d_.stream.limits().txn_ops,
-                            {d_.guard.compare(), unchanged(keys_.intent(), intent.modified)},
+                            {d_.guard.compare(), unchanged(keys_.intent(), intent)},
                             [this] { return d_.limits.pace(meta::Work::kRewrite); });
   for (std::size_t n = 0; n < records.size(); ++n) {
     const auto key = keys_.parse(records[n].key);

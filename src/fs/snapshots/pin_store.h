@@ -23,9 +23,9 @@ class PinStore {
   };
   explicit PinStore(const Deps& deps) : d_(deps), keys_(deps.catalog.keys()) {}
 
-  // Pins the blocks for the intent's snapshot. kConflict: the intent has changed.
+  // Pins the blocks for a new snapshot. kConflict: the intent has changed after that revision.
   // Returns the arenas in which that may pin further blocks.
-  Result<std::set<ArenaNo>> add(const StoredJob& intent, VolumeId lineage,
+  Result<std::set<ArenaNo>> add(SnapshotId id, Revision intent, VolumeId lineage,
                                 std::uint64_t arena_blocks, const block::BlockSet& blocks) const;
   // One attempt for a release job. The lineage is that of the snapshot's record, if it has one.
   // kConflict: its chain has changed; try again. Returns the arenas that this attempt has changed.
@@ -56,9 +56,9 @@ class PinStore {
   // The records of `member` once it has been toggled by each of `records`, in the same order.
   Result<std::vector<meta::PutOp>> toggle(SnapshotId member,
                                           std::span<const meta::PutOp> records) const;
-  // Makes the intent's snapshot the newest of its chain, and returns the new records of the
+  // Makes a new snapshot the newest of its chain, and returns the new records of the
   // previous one. There are none if the snapshot stays alone.
-  Result<std::vector<meta::PutOp>> join_chain(const StoredJob& intent, VolumeId lineage,
+  Result<std::vector<meta::PutOp>> join_chain(SnapshotId id, Revision intent, VolumeId lineage,
                                               std::span<const meta::PutOp> records) const;
 
   Result<std::set<ArenaNo>> find_arenas(SnapshotId id, std::uint32_t arena_count) const;

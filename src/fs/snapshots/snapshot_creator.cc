@@ -1,5 +1,6 @@
 #include "fs/snapshots/snapshot_creator.h"
 
+#include <map>
 #include <mutex>
 #include <set>
 
@@ -43,13 +44,7 @@ Result<std::vector<meta::SnapshotInfo>> SnapshotCreator::create_group(
   for (const VolumeId volume : request.group) {
     ETCFS_TRY(const VolumeId lineage, catalog_.lineage(volume));
     ETCFS_TRY(const VolumeId id, catalog_.current_number(lineage));
-    ETCFS_TRY(const auto member, catalog_.volume(id));
-    const std::string subject = "volume " + in_quotes(member.record.name);
-    if (std::ranges::count(job.group, id) > 0) return invalid(subject + " is named twice");
-    // put_intent() repeats this check without a race, but does not know the volume's name.
-    ETCFS_TRY(const auto taken, catalog_.get(catalog_.keys().snapshot_name(lineage, request.name)));
-    if (taken)
-      return Err(Reason::kExists, subject + " already has a snapshot " + in_quotes(request.name));
+    if (std::ranges::count(job.group, id) > 0) return invalid(subject_of(id) + " is named twice");
     job.group.push_back(id);
   }
   ETCFS_TRY(const std::vector<Made> made, create_each(request, job, task, 0));
@@ -75,14 +70,14 @@ Result<std::vector<SnapshotCreator::Made>> SnapshotCreator::create_each(
 
   std::vector<Made> made;
   meta::ControlRequest member = request;
-  for (StoredJob next = intent; const VolumeId volume : volumes) {
+  for (SnapshotId next = intent.record.snapshot; const VolumeId volume : volumes) {
     if (!made.empty()) {
-      claims.emplace_back(d_.board, JobKind::kCreate, next.record.snapshot);
-      ETCFS_CHECK(begin_member(intent, next.record.snapshot));
+      claims.emplace_back(d_.board, JobKind::kCreate, next);
+      ETCFS_CHECK(begin_member(intent, next));
     }
     member.volume = volume;
-    ETCFS_TRY(made.emplace_back(), make(next, member, task, scheduled_hour));
-    next.record.snapshot.v -= made.back().created.info.record.numbers();
+    ETCFS_TRY(made.emplace_back(), make(next, intent.modified, member, task, scheduled_hour));
+    next.v -= made.back().created.info.record.numbers();
   }
   ETCFS_CHECK(task.report("finishing"));
   ETCFS_CHECK(mark_ready(intent, made));
@@ -114,11 +109,11 @@ Result<void> SnapshotCreator::begin_member(const StoredJob& intent, SnapshotId i
   }
 }
 
-Result<SnapshotCreator::Made> SnapshotCreator::make(const StoredJob& intent,
+Result<SnapshotCreator::Made> SnapshotCreator::make(SnapshotId id, Revision intent,
                                                     const meta::ControlRequest& request, Task& task,
                                                     std::uint64_t scheduled_hour) const {
   ETCFS_CHECK(task.report("reading records"));
-  Created created{.info = {.id = intent.record.snapshot,
+  Created created{.info = {.id = id,
                            .record = {.name = request.name,
                                       .volume = request.volume,
                                       .created = wall_now().sec,
@@ -135,9 +130,9 @@ Result<SnapshotCreator::Made> SnapshotCreator::make(const StoredJob& intent,
     info.record.holds = {meta::kReplicationHold};
   }
   const Result<block::BlockSet> blocks =
-      build_manifest(d_.services, info.id, intent.modified, info.record, request, task);
+      build_manifest(d_.services, id, intent, info.record, request, task);
   const Result<std::set<ArenaNo>> pinned =
-      blocks ? d_.pins.add(intent, info.record.volume, d_.super.arena_blocks, *blocks)
+      blocks ? d_.pins.add(id, intent, info.record.volume, d_.super.arena_blocks, *blocks)
              : blocks.failure();
   if (!pinned && (pinned.error() == Reason::kCompacted || pinned.error() == Reason::kConflict))
     return aborted();
@@ -154,18 +149,22 @@ Result<SnapshotCreator::Made> SnapshotCreator::make(const StoredJob& intent,
 Result<StoredJob> SnapshotCreator::put_intent(const std::string& name, meta::Job job,
                                               Claims& claims, Task& task) {
   const meta::VolumeKeys& keys = catalog_.keys();
-  std::vector<VolumeId> lineages;
+  std::map<VolumeId, VolumeId> lineages;  // by volume
   for (const VolumeId volume : job.volumes()) {
-    ETCFS_TRY(lineages.emplace_back(), catalog_.lineage(volume));
+    ETCFS_TRY(lineages[volume], catalog_.lineage(volume));
   }
   for (;;) {
     ETCFS_TRY(const auto counter, catalog_.get(keys.snapshot_counter()));
     ETCFS_TRY(const auto intent, d_.board.read(JobKind::kCreate, {}));
     if (intent && d_.board.is_own(intent->record) && intent->record.snapshot == job.snapshot)
       return *intent;
-    for (const VolumeId lineage : lineages) {
+    for (const auto& [volume, lineage] : lineages) {
       ETCFS_TRY(const auto taken, catalog_.get(keys.snapshot_name(lineage, name)));
-      if (taken) return Err(Reason::kExists, "a snapshot named " + in_quotes(name) + " exists");
+      if (!taken) continue;
+      return Err(Reason::kExists,
+                 job.group.empty()
+                     ? "a snapshot named " + in_quotes(name) + " exists"
+                     : subject_of(volume) + " already has a snapshot " + in_quotes(name));
     }
     if (intent) {
       ETCFS_CHECK(task.wait_for(snapshot_in_progress(intent->record)));
@@ -189,6 +188,11 @@ Result<StoredJob> SnapshotCreator::put_intent(const std::string& name, meta::Job
                                                    meta::encode_number(job.snapshot.v - 1)}}}));
     if (stored) return StoredJob{JobKind::kCreate, {}, job, *stored, *stored};
   }
+}
+
+std::string SnapshotCreator::subject_of(VolumeId volume) const {
+  const auto stored = catalog_.volume(volume);
+  return "volume " + (stored ? in_quotes(stored->record.name) : std::to_string(volume.v));
 }
 
 Result<StoredJob> SnapshotCreator::reread(const StoredJob& intent) const {
