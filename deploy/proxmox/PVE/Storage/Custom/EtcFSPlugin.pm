@@ -109,11 +109,13 @@ sub path_exists {
 
 # --- The storage
 
-# The mount answers statfs(2) even without etcd, so this asks for something that it must read there.
+# The mount answers statfs(2) even without etcd, so this asks for one volume. That it is absent is an answer from etcd too.
 sub check_connection {
     my ($class, $storeid, $scfg) = @_;
-    etcfsctl([qw(volume list)], [mountpoint_of(disks_directory($scfg))], $PROBE_SECONDS);
-    return 1;
+    return 1 if eval { etcfsctl([qw(volume list)], [mountpoint_of(disks_directory($scfg)), 'probe'], $PROBE_SECONDS) };
+    chomp(my $cause = $@);
+    return 1 if $cause =~ m{[ ]has[ ]no[ ]volume[ ]'probe'\z}x;
+    die "$cause\n";
 }
 
 sub activate_storage {
