@@ -172,6 +172,7 @@ class ChangeCommand {
     if (const auto free = meta::check_not_held(record); !free && arguments_.discard)
       return fail(err_, free.message());
     const std::string where = path_of(target.mountpoint, volume);
+    note_untested_use(arguments_.if_unused, err_);
     if (Json json; common_.json)
       out_ << describe(json.begin_object(), where, volume).field("dry_run", true).end().text();
     else

@@ -12,9 +12,11 @@ bool CloneOrigin::open(const std::string& path, const std::string& directory, bo
   if (const auto snapshot = resolve_snapshot(path)) {
     client_.emplace(snapshot->mountpoint);
     request.snapshot = snapshot->snapshot.id;
-    const auto volumes = list_volumes(*client_, err_, snapshot->snapshot.record.volume);
-    if (!volumes) return false;
-    if (!volumes->empty() && !volumes->front().removing) volume_ = volumes->front();
+    if (keep_settings || directory.empty()) {
+      const auto volumes = list_volumes(*client_, err_, snapshot->snapshot.record.volume);
+      if (!volumes) return false;
+      if (!volumes->empty() && !volumes->front().removing) volume_ = volumes->front();
+    }
   } else if (const auto live = resolve_volume(path)) {
     client_.emplace(live->mountpoint);
     volume_ = live->volume;

@@ -95,6 +95,7 @@ int fail(std::ostream& err, std::string_view message) {
 }
 
 Result<MountedDirectory> resolve_directory(const std::string& path) {
+  if (path.empty()) return invalid("a path is empty");
   const Waiting waiting(reply_from_mount(path));
   struct stat status {};
   if (::stat(path.c_str(), &status) != 0) return system_failure(path);
@@ -247,6 +248,10 @@ Option overwrite_option(Limits& limits, const std::string& default_text) {
 Option if_unused_option(bool& value) {
   return flag_option("--if-unused", value,
                      "Refuse while any node has a file of the volume open; --dry-run skips this");
+}
+
+void note_untested_use(bool if_unused, std::ostream& err) {
+  if (if_unused) err << "etcfsctl: a dry run does not test whether a file is open\n";
 }
 
 Option cluster_option(Limits& limits, const std::string& default_text) {

@@ -85,6 +85,7 @@ struct Limits {
   std::string lacks_unit;  // the option, if its size is so small that this looks like a slip
 };
 Option if_unused_option(bool& value);
+void note_untested_use(bool if_unused, std::ostream& err);  // in a dry run
 Option cluster_option(Limits& limits, const std::string& default_text = "256K");
 Option overwrite_option(Limits& limits, const std::string& default_text = "as set by mkfs");
 // `limits` must live as long as the verb. The defaults appear in the help.

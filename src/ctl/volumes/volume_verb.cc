@@ -121,8 +121,10 @@ class VolumeCommand {
     if (!snapshots->empty() && !arguments_.force)
       return fail(err_, fmt::format("volume {} has {}: remove them first, or pass --force",
                                     in_quotes(name()), snapshot_count(snapshots->size())));
-    if (arguments_.dry_run)
+    if (arguments_.dry_run) {
+      note_untested_use(arguments_.if_unused, err_);
       return report_removal(path_of(found->mountpoint, volume), volume, *snapshots);
+    }
     if (!arguments_.yes && !confirm_removal(snapshots->size()))
       return fail(err_, "nothing was done");
 

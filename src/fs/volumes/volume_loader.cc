@@ -141,16 +141,16 @@ class VolumeLoader::Load {
     if (!usage.within({.metadata = limit.metadata}))
       return Err(Reason::kQuota,
                  fmt::format("the volume needs {} bytes of metadata, which exceeds its "
-                             "limit of {} bytes; pass --metadata",
+                             "limit of {} bytes; pass a larger --metadata",
                              usage.metadata, limit.metadata));
     return Err(
         Reason::kQuota,
         usage.within({.blocks = limit.blocks})
-            ? fmt::format(
-                  "the volume needs {} inodes, which exceeds its limit of {} inodes; pass --inodes",
-                  usage.inodes, limit.inodes)
+            ? fmt::format("the volume needs {} inodes, which exceeds its limit of {} inodes; pass "
+                          "a larger --inodes",
+                          usage.inodes, limit.inodes)
             : fmt::format("the volume needs a size of {} bytes, which exceeds its limit of {} "
-                          "bytes; pass --size",
+                          "bytes; pass a larger --size",
                           usage.blocks << kBlockShift, limit.blocks << kBlockShift));
   }
 

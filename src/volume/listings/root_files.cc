@@ -12,7 +12,7 @@ constexpr std::size_t kReadsPerVolume = 3, kVolumesPerRead = 16;
 // `inodes` has the first ones that were created in the directory. Damaged records are left out, so
 // that they do not hide the other volumes.
 Result<meta::RootFiles> root_files_of(const Catalog& catalog, const meta::RangeReply& entries,
-                                      const meta::RangeReply& inodes, std::size_t prefix_bytes) {
+                                      const meta::RangeReply& inodes) {
   meta::RootFiles root{.more = entries.more};
   for (const meta::KeyValue& stored : entries.kvs) {
     const meta::Dirent entry = meta::decode_dirent(stored.value).value_or({});
@@ -23,7 +23,7 @@ Result<meta::RootFiles> root_files_of(const Catalog& catalog, const meta::RangeR
                                      ? Result<std::optional<meta::KeyValue>>(std::optional(*known))
                                      : catalog.get(key, entries.revision));
     if (const auto inode = meta::decode_inode(record ? record->value : ""); record && inode)
-      root.sizes.emplace_back(stored.key.substr(prefix_bytes), inode->size);
+      root.sizes.emplace_back(stored.key.substr(stored.key.rfind('/') + 1), inode->size);
   }
   return root;
 }
@@ -56,8 +56,7 @@ Result<void> add_root_files(const Catalog& catalog, std::size_t txn_ops,
         const auto record = catalog.volume(volume.id);
         if (!record && record.error() == Reason::kNotFound) return Reason::kCompacted;
       }
-      ETCFS_TRY(volume.root,
-                root_files_of(catalog, entries, inodes, keys.dirent(Ino(volume.id, 0), "").size()));
+      ETCFS_TRY(volume.root, root_files_of(catalog, entries, inodes));
     }
   }
   return {};
