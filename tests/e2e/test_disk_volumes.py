@@ -1,36 +1,13 @@
 #!/usr/bin/env python3
 """What a hypervisor needs from volumes: live clones, --if-unused, a listing without locks, and group snapshots."""
 
-import contextlib
 import errno
 import mmap
 import os
-import threading
 
 import testbed
 from test_volumes import VolumeCase
-
-
-@contextlib.contextmanager
-def repeating(action):
-    """Calls `action` in a thread until the block ends, and then raises what has stopped it."""
-    def work():
-        try:
-            while not done.is_set():
-                action()
-        except Exception as error:
-            errors.append(error)
-
-    done, errors = threading.Event(), []
-    thread = threading.Thread(target=work)
-    thread.start()
-    try:
-        yield
-    finally:
-        done.set()
-        thread.join()
-    if errors:
-        raise errors[0]
+from testbed.workers import repeating
 
 
 class DiskCase(VolumeCase):
@@ -82,6 +59,10 @@ class IfUnused(DiskCase):
             self.ctl(*self.roll_back)
         self.assertEqual("old", (self.on_b / "d/disk").read_text())
         self.ctl(*self.remove)
+
+    def test_a_dry_run_says_that_it_does_not_look_for_open_files(self):
+        for command in (self.roll_back, self.remove):
+            self.assertIn("does not test whether a file is open", self.ctl(*command, "--dry-run").stderr)
 
     def test_no_open_file_is_ever_cut_off(self):
         def use():
@@ -150,7 +131,8 @@ class Groups(DiskCase):
         first, second = self.create("first")[0], self.create("second")[0]
         self.ctl("snapshot", "create", second, "taken")
         for cause, name, other in (("already has a snapshot 'taken'", "taken", second), ("named twice", "s", first),
-                                   ("not the root directory", "s", self.a), ("same mount", "s", self.b / "second")):
+                                   ("not the root directory", "s", self.a), ("a path is empty", "s", ""),
+                                   ("same mount", "s", self.b / "second")):
             self.refused(cause, "snapshot", "create", first, name, "--with", other)
         self.refused("1 to 31 volumes", "snapshot", "create", first, *["--with", second] * 31)
         self.assertEqual([], self.snapshots(first))

@@ -1,9 +1,9 @@
 """QEMU's block layer with Proxmox's options for a disk, which writes, discards and verifies as a guest would."""
 
-import contextlib
 import random
 import subprocess
-import threading
+
+from testbed.workers import repeating
 
 UNIT = 64 << 10  # less than an allocation cluster
 PROMPT = b"qemu-io> "
@@ -68,24 +68,7 @@ class Guest(subprocess.Popen):
                                                           for at in range(start, start + UNIT, 4096)):
                 raise AssertionError(f"{self.args[-1]}: the data at {start} is none of {set(values)}")
 
-    @contextlib.contextmanager
     def busy(self, may_die=False):
-        """Writes in the background."""
-        def work():
-            try:
-                while not done.wait(0.02):
-                    self.write(1)
-            except (AssertionError, EOFError, BrokenPipeError) as error:
-                errors.append(error)
-
-        done, errors = threading.Event(), []
-        thread = threading.Thread(target=work)
+        """Writes in the background during a `with` block."""
         self.write(5)
-        thread.start()
-        try:
-            yield
-        finally:
-            done.set()
-            thread.join()
-        if errors and not may_die:
-            raise errors[0]
+        return repeating(lambda: self.write(1), 0.02, (AssertionError, EOFError, BrokenPipeError) if may_die else ())

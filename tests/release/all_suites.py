@@ -20,8 +20,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 TOP = Path(__file__).resolve().parents[2]
-EXTERNAL = {"pjdfstest": "a built checkout of pjdfstest", "xfstests": "a built checkout of xfstests",
-            "proxmox": "a directory with checkouts of pve-storage and pve-common"}
+# For each suite: what its directory is, and its command, in which {} stands for that directory.
+EXTERNAL = {"pjdfstest": ("a built checkout of pjdfstest", ["tests/external/pjdfstest", "{}"]),
+            "xfstests": ("a built checkout of xfstests", ["tests/external/xfstests", "{}"]),
+            "proxmox": ("a directory with checkouts of pve-storage and pve-common",
+                        ["./dev", "suite", "proxmox", "{}/pve-storage", "{}/pve-common"])}
 Command = list[str] | None  # None: an external suite without a checkout
 
 
@@ -37,10 +40,7 @@ def suites(checkouts: dict[str, Path | None]) -> dict[str, Command]:
         found[name] = ["./dev", "suite", name]
     found["package-extras"] = [*found["package"], "arm64", "workflow"]
     for name, checkout in checkouts.items():
-        found[name] = [f"tests/external/{name}", str(checkout.resolve())] if checkout else None
-    if proxmox := checkouts.get("proxmox"):
-        found["proxmox"] = ["./dev", "suite", "proxmox",
-                            *(str(proxmox.resolve() / name) for name in ("pve-storage", "pve-common"))]
+        found[name] = [word.format(checkout.resolve()) for word in EXTERNAL[name][1]] if checkout else None
     soak = ["./dev", "suite", "soak"]
     return {**found,
             "soak": [*soak, "7200"],
@@ -155,7 +155,7 @@ def parse_arguments() -> tuple[argparse.Namespace, dict[str, Command]]:
     parser = argparse.ArgumentParser(prog="./dev suite all", description=__doc__)
     add = parser.add_argument
     add("names", nargs="*", metavar="NAME", help=f"{', '.join(suites(dict.fromkeys(EXTERNAL)))} (default: all)")
-    for name, checkout_help in EXTERNAL.items():
+    for name, (checkout_help, _) in EXTERNAL.items():
         add(f"--{name}", type=Path, metavar="DIR", help=checkout_help)
     add("--output", type=Path, default=TOP / "build/suites", metavar="DIR", help="default: build/suites")
     add("--table", action="store_true", help="run nothing, and only print the table")

@@ -14,10 +14,11 @@ import random
 import select
 import signal
 import sys
+import threading
 import time
 import traceback
 from concurrent.futures import ThreadPoolExecutor
-from typing import Callable, Collection, TypeVar
+from typing import Callable, Collection, Iterator, TypeVar
 
 from .commands import say
 from .linux_calls import libc
@@ -173,3 +174,22 @@ def in_parallel(action: Callable[[Item], Outcome], items: Collection[Item]) -> l
     """Runs `action` for each item in a thread of its own."""
     with ThreadPoolExecutor(len(items)) as pool:
         return list(pool.map(action, items))
+
+
+@contextlib.contextmanager
+def repeating(action: Callable[[], object], pause: float = 0,
+              expected: tuple[type[Exception], ...] = ()) -> Iterator[None]:
+    """Calls `action` in a thread until the block ends, and then raises what has stopped it, unless that is expected."""
+    def work() -> None:
+        with contextlib.suppress(*expected):
+            while not done.wait(pause):
+                action()
+
+    done = threading.Event()
+    with ThreadPoolExecutor(1) as pool:
+        worker = pool.submit(work)
+        try:
+            yield
+        finally:
+            done.set()
+    worker.result()
