@@ -318,6 +318,7 @@ int VolumeBed::change(Host& host, TestVolume& volume, const FileChange& change) 
                   change.sync ? " and fsync" : "");
   const Time begun = rt::now();
   Ino root;
+  volume.uses_begun++;
   const int error = run(host, what, [&](fs::Filesystem& fs) -> Status {
     ETCFS_TRY(root, find_root(fs, volume));
     FileHistory& history = state_of(volume, root.family(), entry.begun).files[change.file];
@@ -327,6 +328,7 @@ int VolumeBed::change(Host& host, TestVolume& volume, const FileChange& change) 
     if (change.sync && change.kind != Kind::kUnlink) history.sync(*life(host));
     return {};
   });
+  volume.uses_ended++;
   volume.busy[change.file] = false;
   if (error == EROFS && volume.last_rollback != 0 && monitor_.closed_since(root.family(), begun))
     return kRolledBack;
@@ -345,11 +347,13 @@ int VolumeBed::verify(Host& host, TestVolume& volume) {
       cluster_.fail(
           fmt::format("{}/{} on {}: {}", volume.name, kFileNames[file], host.name(), *wrong));
   };
+  volume.uses_begun++;
   const int error = run(host, "read " + volume.name, [&](fs::Filesystem& fs) -> Status {
     ETCFS_TRY(const Ino root, find_root(fs, volume));
     state = &state_of(volume, root.family(), begun);
     return read_files(fs, root, check);
   });
+  volume.uses_ended++;
   return blame_rollback(error, volume, begun);
 }
 

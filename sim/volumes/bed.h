@@ -42,7 +42,8 @@ struct TestVolume {
   std::vector<std::string> new_names;  // one for each rename(), even if that fails
   // By host and file: when an fsync has last succeeded, or a late EIO was returned.
   std::map<std::pair<std::string, std::size_t>, Time> last_report;
-  std::array<bool, kFileNames.size()> busy{};  // a change is in progress
+  std::array<bool, kFileNames.size()> busy{};    // a change is in progress
+  std::uint64_t uses_begun = 0, uses_ended = 0;  // changes and reads, which open its files
 };
 
 struct TestSnapshot {

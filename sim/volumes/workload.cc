@@ -160,11 +160,13 @@ class Workload {
     const TestVolume& volume = *target.volume;
     if (!target.contents || volume.doomed || volume.changing) return;
     const bool if_unused = below(3) == 0;
+    const std::uint64_t ended = volume.uses_ended;
     const int error = bed_.roll_back(host, target, keep, if_unused);
+    const bool used = volume.uses_begun > ended;
     // The kept snapshot may be aborted like any other, and a hold refuses to discard the files.
     const int aborted = faulty_ || scarce_ ? EBUSY : 0;
     judge("roll back", error, target.doomed || volume.doomed,
-          {keep ? aborted : EPERM, if_unused ? EBUSY : 0});
+          {keep ? aborted : EPERM, if_unused && used ? EBUSY : 0});
     if (!target.doomed && below(2) == 0) remove_snapshot(host, target);
   }
 
@@ -240,11 +242,13 @@ class Workload {
   void create_snapshot(Host& host, TestVolume& volume) {
     TestVolume& other = one_of(live_volumes());
     if (&other != &volume && volume.id != VolumeId{} && other.id != VolumeId{} && below(2) == 0) {
+      const std::pair rollbacks(volume.last_rollback, other.last_rollback);
       const int error =
           bed_.create_group(host, {&bed_.new_snapshot(volume), &bed_.new_snapshot(other)});
-      // A rollback gives a volume another number.
-      const bool gone =
-          volume.doomed || other.doomed || volume.last_rollback != 0 || other.last_rollback != 0;
+      // A rollback during the request gives a volume another number.
+      const bool gone = volume.doomed || other.doomed || rollbacks.first == kNever ||
+                        rollbacks.second == kNever ||
+                        rollbacks != std::pair(volume.last_rollback, other.last_rollback);
       return judge("create a group", error, gone, {faulty_ || scarce_ ? EBUSY : 0});
     }
     const int error = bed_.create(host, bed_.new_snapshot(volume), below(8) == 0);
