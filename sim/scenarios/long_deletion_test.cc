@@ -63,6 +63,28 @@ TEST(LongDeletions, ItGivesWayAndHidesTheRest) {
   });
 }
 
+// In one slice, whose steps the node could queue all at once.
+TEST(LongDeletions, OtherFilesDoNotWaitForItsSteps) {
+  LongDeletion::play([](LongDeletion& d) {
+    const File dense = d.a.open("v/dense", O_RDWR | O_CREAT),
+               other = d.a.open("g", O_RDWR | O_CREAT);
+    for (std::uint64_t n = 0; n < 15'000; ++n) ASSERT_EQ(d.a.write(dense, n * 2 * kMiB, "x"), 0);
+    d.a.close(dense);
+    ASSERT_EQ(d.a.syncfs(), 0);
+    rt::sleep_for(5s);
+    d.a.kv().set_options({.latency_min = 10ms, .latency_max = 10ms});
+    const std::int64_t records = d.stored("x");
+    ASSERT_EQ(d.a.unlink("v/dense"), 0);
+    while (d.stored("x") == records) rt::sleep_for(1ms);
+    const meta::CommitStream& stream = d.a.node().stream();
+    EXPECT_LE(stream.last_appended().v - stream.last_committed().v, 2U);
+    const Time begin = rt::now();
+    EXPECT_EQ(d.a.fsync(other), 0);
+    EXPECT_LT(rt::now() - begin, 5ms);
+    EXPECT_GT(stream.last_appended(), stream.last_committed()) << "the deletion has ended already";
+  });
+}
+
 TEST(LongDeletions, AFenceInTheMiddleLosesNothingElse) {
   LongDeletion::play([](LongDeletion& d) {
     d.begin();

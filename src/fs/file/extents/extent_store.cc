@@ -133,7 +133,7 @@ Result<bool> ExtentStore::shrink_for_erase(const InodeRef& inode) {
   if (!prefix) return true;
   FileRecord(*inode).mark_deleting();
   ExtentUpdate update(d_.records, d_.space, *inode, ExtentUpdate::Pace::kYield, d_.max_changes);
-  update.keep_records();  // more of them might not fit erase()
+  update.start_deletion();
   update.truncate(std::min(size, std::max(first, *prefix) << kBlockShift));
   update.finish(inode->rec().size, false);
   return first <= *prefix;

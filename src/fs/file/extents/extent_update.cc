@@ -72,6 +72,11 @@ ExtentUpdate::ExtentUpdate(const RecordStore& records, block::Space& space, Inod
   start_batch();
 }
 
+void ExtentUpdate::start_deletion() {
+  deleting_ = true;
+  balances_ = false;
+}
+
 void ExtentUpdate::publish_write_set(const StepAttachment& attachment) {
   attachment_ = &attachment;
   max_ops_ -= attachment.ops;
@@ -333,7 +338,7 @@ void ExtentUpdate::merge_tail() {
   layout_.merge_tail(tail_.first_block, max_ops_ - 1);
   put_records(merge);
   merge.put_inode(inode_);
-  merge.commit();
+  append(merge);
   pause();
 }
 
@@ -388,7 +393,7 @@ void ExtentUpdate::commit(std::uint64_t size, bool last) {
   for (const MapChange& change : batch_.changes)
     if (!change.hole) space_.set_unwritten({change.device_block, change.blocks}, change.unwritten);
   if (attachment_ && attachment_->add_to) attachment_->add_to(txn.step(), size, last);
-  txn.commit();
+  append(txn);
   if (attachment_) FileRecord(inode_).note_times_stored();  // only writeback makes a file clean
   // These transactions only move extents between records, so a crash may end them at any point.
   // Like every change of a record they rewrite the inode, which the scrubber relies on.
@@ -398,7 +403,7 @@ void ExtentUpdate::commit(std::uint64_t size, bool last) {
     unfinished.merge(layout_.balance(max_ops_ - 1));
     put_records(split);
     split.put_inode(inode_);
-    split.commit();
+    append(split);
   }
   if (!last) pause();
   start_batch();
@@ -416,10 +421,19 @@ std::vector<block::DeviceRange> ExtentUpdate::unused_sum_blocks() const {
   return unused;
 }
 
+void ExtentUpdate::append(Transaction& txn) const {
+  txn.step().housekeeping = deleting_;
+  txn.commit();
+}
+
+// A deletion prepares one step while another commits, so other steps queue behind at most two.
 void ExtentUpdate::pause() {
   if (pace_ != Pace::kYield) return;
+  const StepNo step = records_.stream.last_appended();
   rt::yield();
-  if (queued_bytes_ >= kMaxQueuedBytes) {
+  if (deleting_) {
+    (void)records_.stream.wait_committed(std::exchange(previous_step_, step));
+  } else if (queued_bytes_ >= kMaxQueuedBytes) {
     queued_bytes_ = 0;
     (void)records_.stream.sync();
   }

@@ -48,7 +48,9 @@ class ExtentUpdate {
   ExtentUpdate(const RecordStore& records, block::Space& space, InodeState& inode, Pace pace,
                std::size_t max_changes);
 
-  void keep_records() { balances_ = false; }  // no record is split
+  // The file has no link and no user, so its steps are housekeeping and give way to all others.
+  // No record is split, because more of them might not fit the step that erases the file.
+  void start_deletion();
   // The transactions publish a write set. The caller keeps `attachment` alive.
   void publish_write_set(const StepAttachment& attachment);
   void truncate(std::uint64_t new_size);
@@ -99,6 +101,7 @@ class ExtentUpdate {
   RecordStarts put_extents(Transaction& txn, bool last);
   void put_records(Transaction& txn);
   void merge_tail();
+  void append(Transaction& txn) const;
   void pause();
 
   const RecordStore records_;
@@ -114,6 +117,8 @@ class ExtentUpdate {
   const std::size_t new_extent_bytes_;
   std::uint64_t last_sum_block_ = 0;  // that apply() has added; its changes are consecutive
   Tail tail_;
+  bool deleting_ = false;
+  StepNo previous_step_;          // of a deletion: the last one before the latest pause
   std::size_t queued_bytes_ = 0;  // an upper bound for the steps since the last wait for a commit
 };
 
