@@ -1,7 +1,8 @@
 #include "check/paths.h"
 
 #include <algorithm>
-#include <set>
+
+#include "base/path_walk.h"
 
 namespace etcfs::check {
 
@@ -22,14 +23,12 @@ const Paths::Link* Paths::first_link(Ino ino) const {
 }
 
 std::string Paths::of(Ino ino) const {
-  std::string path;
-  for (std::set<Ino> seen; ino != kRootIno;) {
-    const Link* link = first_link(ino);
-    if (link == nullptr || !seen.insert(ino).second) return '#' + std::to_string(ino.v) + path;
-    path = '/' + std::string(link->entry->name) + path;
-    ino = link->directory;
-  }
-  return path.empty() ? "/" : path;
+  const WalkedPath path = walk_to_root(ino, [this](Ino at) -> std::optional<NameLink> {
+    const Link* link = first_link(at);
+    if (link == nullptr) return std::nullopt;
+    return NameLink{link->directory, std::string(link->entry->name)};
+  });
+  return path.unnamed ? '#' + std::to_string(path.unnamed->v) + path.names : path.text();
 }
 
 std::string Paths::of(Ino directory, std::string_view name) const {

@@ -4,6 +4,7 @@
 
 #include <algorithm>
 
+#include "base/path_walk.h"
 #include "base/text.h"
 #include "block/little_endian.h"
 #include "volume/extent_cursor.h"
@@ -159,22 +160,19 @@ Result<void> Manifest::for_each_entry(const EntryVisitor& visit) {
 }
 
 std::map<Ino, std::string> Manifest::paths_of(const std::set<Ino>& inodes) {
-  std::map<Ino, std::pair<Ino, std::string>> links;
+  std::map<Ino, NameLink> links;
   (void)for_each_entry([&](const Entry& entry) -> Result<bool> {  // a part of a path also helps
     if (entry.dirent.ino.is_directory() || inodes.contains(entry.dirent.ino))
-      links.try_emplace(entry.dirent.ino, entry.directory, entry.name);
+      links.try_emplace(entry.dirent.ino, NameLink{entry.directory, std::string(entry.name)});
     return true;
   });
+  const auto link_of = [&links](Ino at) {
+    return links.contains(at) ? std::optional(links.at(at)) : std::nullopt;
+  };
   std::map<Ino, std::string> paths;
-  for (Ino ino : inodes) {
-    std::string& path = paths[ino];
-    for (std::size_t depth = 0; ino != root() && depth < links.size(); ++depth) {
-      const auto link = links.find(ino);
-      if (link == links.end()) break;
-      path.insert(0, '/' + link->second.second);
-      ino = link->second.first;
-    }
-    if (ino != root()) path.insert(0, '/' + unknown_path(ino));
+  for (const Ino ino : inodes) {
+    const WalkedPath path = walk_to_root(ino, link_of, root());
+    paths[ino] = path.unnamed ? '/' + path.text() : path.names;
   }
   return paths;
 }

@@ -6,7 +6,9 @@
 #include <set>
 #include <string>
 
+#include "base/path_walk.h"
 #include "meta/kv.h"
+#include "meta/paged_range.h"
 #include "meta/schema/keys.h"
 
 namespace etcfs::volume {
@@ -19,26 +21,32 @@ Result<void> for_each_key(const KeyReader& read, const std::string& prefix,
 
 class PathFinder {
  public:
-  // `wanted` holds every inode for which path_of() will be called.
-  PathFinder(KeyReader read, const meta::Keys& keys, std::set<Ino> wanted)
-      : read_(std::move(read)), keys_(keys), wanted_(std::move(wanted)) {}
+  enum class Search {
+    kIntact,      // an inode without a usable record has no name
+    kDamaged,     // such an inode is searched for too
+    kFirstPlace,  // the same, but only in one directory; see find_link()
+  };
+  // `wanted` holds every inode whose name or path will be asked for.
+  PathFinder(KeyReader read, const meta::Keys& keys, std::set<Ino> wanted,
+             Search search = Search::kIntact)
+      : read_(std::move(read)), keys_(keys), wanted_(std::move(wanted)), search_(search) {}
 
-  // A path from the root of the filesystem; empty if the inode has no name. Blocks.
+  // These block.
+  Result<std::optional<NameLink>> link_of(Ino ino);
+  // A path from the root of the filesystem; empty if the inode has no name.
   Result<std::string> path_of(Ino ino);
 
  private:
-  struct Link {
-    Ino directory;
-    std::string name;
-  };
   Result<void> find_link(Ino ino);
-  Result<void> scan(const std::string& prefix);
+  Result<void> scan(meta::PagedRange pages);
 
   const KeyReader read_;
   const meta::Keys& keys_;
   const std::set<Ino> wanted_;
-  std::map<Ino, Link> links_;  // of directories and wanted inodes
-  std::set<std::string> scanned_;
+  const Search search_;
+  std::map<Ino, NameLink> links_;  // of directories and wanted inodes
+  std::set<Ino> scanned_;          // directories
+  bool scanned_all_ = false;
 };
 
 }  // namespace etcfs::volume

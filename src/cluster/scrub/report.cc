@@ -1,11 +1,11 @@
 #include "cluster/scrub/report.h"
 
 #include <algorithm>
-#include <map>
 
 #include "base/log.h"
 #include "check/check.h"
 #include "rt/rt.h"
+#include "volume/path_finder.h"
 
 namespace etcfs::cluster::scrub {
 namespace {
@@ -13,76 +13,25 @@ namespace {
 constexpr std::size_t kMostLogged = 10'000, kMostStored = 200;
 constexpr std::size_t kStoredBytes = 512;  // of a text, so that the state fits a transaction
 
-// Finds one name for each of some inodes.
-class PathFinder {
- public:
-  explicit PathFinder(Job& job) : job_(job) {}
-
-  Result<void> find(const std::vector<meta::ScrubFinding>& findings) {
-    for (const meta::ScrubFinding& finding : findings) {
-      if (finding.ino == Ino{}) continue;
-      if (finding.ino.is_directory()) {
-        ETCFS_CHECK(want_directory(finding.ino));
-      } else {
-        wanted_.insert(finding.ino);
-        places_.insert(Ino(finding.ino.family(), 0));  // most files stay where they were created
-      }
-    }
-    ETCFS_CHECK(search_places());
-    if (!wanted_.empty()) ETCFS_CHECK(search(job_.families("d", job_.pass().family_end)));
-    for (const auto& [ino, entry] : names_) ETCFS_CHECK(want_directory(entry.directory));
-    return search_places();
+// The path of each finding's inode, or an empty string. It reads at the pass's rate.
+Result<std::vector<std::string>> paths_of(Job& job,
+                                          const std::vector<meta::ScrubFinding>& findings) {
+  const auto read = [&job](meta::RangeOp op) -> Result<meta::RangeReply> {
+    ETCFS_CHECK(job.pace());
+    op.limit = std::min(op.limit, job.page_keys());
+    return job.read(op);
+  };
+  std::set<Ino> wanted;
+  for (const meta::ScrubFinding& finding : findings) wanted.insert(finding.ino);
+  volume::PathFinder finder(read, job.keys(), std::move(wanted),
+                            volume::PathFinder::Search::kDamaged);
+  std::vector<std::string> paths(findings.size());
+  for (std::size_t n = 0; n < findings.size(); ++n) {
+    if (findings[n].ino == Ino{}) continue;
+    ETCFS_TRY(paths[n], finder.path_of(findings[n].ino));
   }
-
-  std::optional<std::string> path(Ino ino) const {
-    std::string path;
-    for (std::size_t depth = 0; ino != kRootIno; ++depth) {
-      const auto found = names_.find(ino);
-      if (found == names_.end() || depth > names_.size()) return std::nullopt;
-      path.insert(0, '/' + found->second.name);
-      ino = found->second.directory;
-    }
-    return path;
-  }
-
- private:
-  Result<void> want_directory(Ino ino) {
-    while (ino != kRootIno && !names_.contains(ino) && wanted_.insert(ino).second) {
-      ETCFS_CHECK(job_.pace());
-      ETCFS_TRY(const meta::RangeReply reply, job_.read({job_.keys().inode(ino)}));
-      if (reply.kvs.empty()) break;
-      const auto inode = meta::decode_inode(reply.kvs[0].value);
-      if (!inode) break;
-      ino = inode->parent;
-      places_.insert(ino);
-    }
-    return {};
-  }
-
-  Result<void> search_places() {
-    for (const Ino directory : std::exchange(places_, {})) {
-      meta::RangeOp op = under(job_.keys().entries(directory));
-      op.limit = job_.page_keys();
-      ETCFS_CHECK(search(meta::PagedRange(op)));
-    }
-    return {};
-  }
-
-  Result<void> search(meta::PagedRange pages) {
-    return job_.sweep(std::move(pages), [this](const Records& page) -> Result<void> {
-      for (const meta::KeyValue& kv : page) {
-        const auto key = job_.keys().parse_dirent(kv.key);
-        const auto entry = meta::decode_dirent(kv.value);
-        if (key && entry && wanted_.erase(entry->ino) != 0) names_.emplace(entry->ino, *key);
-      }
-      return {};
-    });
-  }
-
-  Job& job_;
-  std::set<Ino> wanted_, places_;
-  std::map<Ino, meta::Keys::DirentKey> names_;
-};
+  return paths;
+}
 
 meta::ScrubFinding shortened(meta::ScrubFinding finding) {
   for (std::string* text : {&finding.key, &finding.message, &finding.path})
@@ -136,14 +85,14 @@ void Report::clear() {
 
 Result<void> Report::publish() {
   if (empty()) return {};
-  PathFinder paths(job_);
-  ETCFS_CHECK(paths.find(findings_));
+  ETCFS_TRY(const std::vector<std::string> paths, paths_of(job_, findings_));
   ETCFS_CHECK(job_.commit());  // a fenced node must not report its lost device as damage
   meta::ScrubPass& pass = job_.pass();
-  for (meta::ScrubFinding& finding : findings_) {
-    if (const auto path = paths.path(finding.ino)) {
+  for (auto path = paths.begin(); meta::ScrubFinding & finding : findings_) {
+    if (std::string base = *path++; !base.empty()) {
+      if (base == "/") base.clear();
       const auto entry = job_.keys().parse_dirent(finding.key);
-      finding.path = entry ? *path + '/' + entry->name : *path + finding.path;
+      finding.path = entry ? base + '/' + entry->name : base + finding.path;
       if (finding.path.empty()) finding.path = "/";
     }
     ETCFS_LOG_ERROR("the scrubber found damage", log::field("code", finding.code),

@@ -7,14 +7,13 @@
 #include "base/log.h"
 #include "base/metrics.h"
 #include "base/text.h"
-#include "meta/paged_range.h"
+#include "volume/path_finder.h"
 
 namespace etcfs::fs {
 namespace {
 
 constexpr std::size_t kMaxLogged = 1000;
 constexpr std::ptrdiff_t kMaxMismatchesOfFile = 16;
-constexpr unsigned kMaxPathDepth = 2048;  // damaged parent fields can form a cycle
 
 bool plausible(Ino ino, const meta::Inode& inode) {
   if (S_ISDIR(inode.mode) != ino.is_directory()) return false;
@@ -69,7 +68,7 @@ void Damage::report(const std::string& key, std::string_view problem, Ino ino, s
       [this, key, ino, again = !first, problem = std::string(problem), name = std::move(name)] {
         const std::lock_guard one_at_a_time(resolving_);
         std::string path = path_of(ino);
-        if (!name.empty() || path.empty()) path += "/" + name;
+        if (!name.empty()) path += (ino == kRootIno ? "" : "/") + name;
         reported_[key] = again || path.starts_with('/');
         ETCFS_LOG_ERROR("damaged record; unmount all nodes and run etcfsctl fsck --repair",
                         log::field("key", key), log::field("path", path),
@@ -104,10 +103,10 @@ InodeRef Damage::substitute(const DirEntry& entry, Ino parent) {
   return std::make_shared<InodeState>(entry.ino, std::move(record), InodeState::Origin::kDetached);
 }
 
-std::optional<Damage::Link> Damage::cached_link(Ino ino) const {
-  const auto search = [ino](const FamilyState& family) -> std::optional<Link> {
+std::optional<NameLink> Damage::cached_link(Ino ino) const {
+  const auto search = [ino](const FamilyState& family) -> std::optional<NameLink> {
     for (const auto& [name, entry] : family.names.entries())
-      if (entry.ino == ino) return Link{Ino(family.family, 0), name};
+      if (entry.ino == ino) return NameLink{Ino(family.family, 0), name};
     return std::nullopt;
   };
   const FamilyState* own = d_.cache.find_family(ino.family());
@@ -121,38 +120,19 @@ std::optional<Damage::Link> Damage::cached_link(Ino ino) const {
   return std::nullopt;
 }
 
-// Searches a directory's parent, or the directory in which a file was created.
-Result<Damage::Link> Damage::stored_link(Ino ino) {
-  Ino directory(ino.family(), 0);
-  if (ino.is_directory()) {
-    ETCFS_TRY(const auto stored, d_.reader.range({.key = d_.keys.inode(ino)}));
-    if (stored.kvs.empty()) return Reason::kNotFound;
-    ETCFS_TRY(const meta::Inode inode, meta::decode_inode(stored.kvs[0].value));
-    directory = inode.parent;
-  }
-  const std::string prefix = d_.keys.entries(directory);
-  for (meta::PagedRange pages({prefix, meta::prefix_end(prefix), d_.load_page}); !pages.done();) {
-    ETCFS_TRY(const auto page, d_.reader.range(pages.request()));
-    pages.advance(page);
-    for (const meta::KeyValue& stored : page.kvs)
-      if (const auto entry = meta::decode_dirent(stored.value); entry && entry->ino == ino)
-        return Link{directory, stored.key.substr(prefix.size())};
-  }
-  return Reason::kNotFound;
-}
-
-// Empty for the root. Begins with "<inode N>" if a name on the way cannot be found.
+// Begins with "<inode N>" if a name on the way cannot be found.
 std::string Damage::path_of(Ino ino) {
-  std::string path;
-  for (unsigned depth = 0; ino != kRootIno; ++depth) {
+  const auto read = [this](meta::RangeOp op) {
+    op.limit = std::min(op.limit, d_.load_page);
+    return d_.reader.range(op);
+  };
+  volume::PathFinder stored(read, d_.keys, {ino}, volume::PathFinder::Search::kFirstPlace);
+  const auto link_of = [&](Ino at) {
     rt::yield();
-    const std::optional<Link> cached = cached_link(ino);
-    const Result<Link> link = cached ? Result<Link>(*cached) : stored_link(ino);
-    if (!link || depth == kMaxPathDepth) return unknown_path(ino) + path;
-    path.insert(0, "/" + link->name);
-    ino = link->directory;
-  }
-  return path;
+    const std::optional<NameLink> cached = cached_link(at);
+    return cached ? cached : stored.link_of(at).value_or(std::nullopt);
+  };
+  return walk_to_root(ino, link_of).text();
 }
 
 }  // namespace etcfs::fs

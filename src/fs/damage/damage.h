@@ -10,6 +10,7 @@
 #include <string>
 #include <string_view>
 
+#include "base/path_walk.h"
 #include "fs/cache/family.h"
 #include "fs/cache/metadata_cache.h"
 #include "fs/cache/removed_inodes.h"
@@ -51,12 +52,7 @@ class Damage {
   static InodeRef substitute(const DirEntry& entry, Ino parent);
 
  private:
-  struct Link {
-    Ino directory;
-    std::string name;
-  };
-  std::optional<Link> cached_link(Ino ino) const;
-  Result<Link> stored_link(Ino ino);  // blocks
+  std::optional<NameLink> cached_link(Ino ino) const;
 
   const Deps d_;
   std::set<Ino> inodes_;

@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "base/metrics.h"
+#include "base/path_walk.h"
 #include "base/text.h"
 #include "fs/file/attributes.h"
 #include "fs/permissions/permissions.h"
@@ -56,16 +57,16 @@ void MountStatus::publish_metrics() const {
 std::string MountStatus::cached_path(Ino ino) const {
   constexpr std::size_t kMaxBytes = 1024;
   int budget = 10'000;
-  std::string path;
-  while (ino != kRootIno) {
-    const std::optional<Ino> above = d_.kernel.known_parent(ino);
+  std::size_t bytes = 0;
+  const auto link_of = [&](Ino at) -> std::optional<NameLink> {
+    const std::optional<Ino> above = d_.kernel.known_parent(at);
     const FamilyState* parent = above ? d_.cache.find_family(above->family()) : nullptr;
-    const std::string* name = parent ? cached_name(*parent, ino, budget) : nullptr;
-    if (!name || path.size() > kMaxBytes) return unknown_path(ino) + path;
-    path.insert(0, '/' + *name);
-    ino = *above;
-  }
-  return path.empty() ? "/" : path;
+    const std::string* name = parent ? cached_name(*parent, at, budget) : nullptr;
+    if (!name || bytes > kMaxBytes) return std::nullopt;
+    bytes += name->size() + 1;
+    return NameLink{*above, *name};
+  };
+  return walk_to_root(ino, link_of).text();
 }
 
 std::map<Ino, EndedEpoch::Place> MountStatus::places_of(const std::vector<Ino>& sorted) const {

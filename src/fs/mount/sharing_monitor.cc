@@ -88,7 +88,7 @@ Result<void> SharingMonitor::compare(const Uses& uses) {
 
 void SharingMonitor::report(Ino ino, const NodeName& other) {
   if (std::ranges::count(history_, ino, &meta::SharingConflict::ino) > 0) return;
-  const std::string path = ino == kRootIno ? "/" : d_.damage.path_of(ino);
+  const std::string path = d_.damage.path_of(ino);
   if (history_.size() == kMaxConflicts) history_.erase(history_.begin());
   history_.push_back({ino, other, wall_now().sec, escape_controls(path)});
   if (ino.is_directory()) {

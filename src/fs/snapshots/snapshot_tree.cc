@@ -258,7 +258,8 @@ Result<ReadReply> SnapshotTree::read(Ino ino, Handle, std::uint64_t offset, std:
 Result<std::string> SnapshotTree::path_of(Ino ino) {
   return with_view(ino, [&](SnapshotView& view, Ino at) -> Result<std::string> {
     ETCFS_TRY(const auto place, d_.catalog.place_of(view.record()));
-    return d_.damage.path_of(place.first) + (view.is_in_copy() ? "" : place.second) +
+    const std::string volume = place.first == kRootIno ? "" : d_.damage.path_of(place.first);
+    return volume + (view.is_in_copy() ? "" : place.second) +
            view.manifest().path_of(view.stored(at));
   });
 }

@@ -1,7 +1,5 @@
 #include "fs/volumes/directory_paths.h"
 
-#include <set>
-
 namespace etcfs::fs {
 
 // A small directory has the entry in the cache if the client has just resolved the path. A large
@@ -17,7 +15,7 @@ Result<void> DirectoryPaths::find_link(Attempt& a, Ino directory, Search& search
   auto next = entries.lower_bound(search.next);
   for (std::size_t n = 0; next != entries.end() && n < kEntriesPerAttempt; ++next, ++n)
     if (const auto& [name, entry] = *next; entry.ino.is_directory())
-      links_.insert_or_assign(entry.ino, Link{parent, name});
+      links_.insert_or_assign(entry.ino, NameLink{parent, name});
   if (links_.contains(directory)) return {};
   if (!a.entries_from(*above, search.next)) return Reason::kRetry;
   const std::string_view gap = above->names.known().gap_from(search.next);
@@ -31,16 +29,15 @@ Result<void> DirectoryPaths::find_link(Attempt& a, Ino directory, Search& search
 }
 
 Result<std::string> DirectoryPaths::path_of(Ino directory) {
-  std::string path;
-  std::set<Ino> visited;
-  for (Ino at = directory; at != kRootIno; at = links_[at].parent) {
-    if (!visited.insert(at).second) return Reason::kCorrupt;
+  const auto link_of = [this](Ino at) -> Result<std::optional<NameLink>> {
     Search search;
     const auto find = [&](Attempt& a) { return find_link(a, at, search); };
     if (!links_.contains(at)) ETCFS_CHECK(runner_.run(Access::kRead, find));
-    path.insert(0, '/' + links_[at].name);
-  }
-  return path.empty() ? "/" : path;
+    return std::optional(links_[at]);
+  };
+  ETCFS_TRY(const WalkedPath path, try_walk_to_root(directory, link_of));
+  if (path.unnamed) return Reason::kCorrupt;
+  return path.text();
 }
 
 }  // namespace etcfs::fs

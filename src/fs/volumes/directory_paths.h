@@ -5,6 +5,7 @@
 #include <map>
 #include <string>
 
+#include "base/path_walk.h"
 #include "fs/request/operation_runner.h"
 
 namespace etcfs::fs {
@@ -17,10 +18,6 @@ class DirectoryPaths {
   Result<std::string> path_of(Ino directory);
 
  private:
-  struct Link {
-    Ino parent;
-    std::string name;
-  };
   struct Search {
     WallTime changed;  // the directory's ctime at the start, which a rename sets
     std::string next;  // the first name of its parent that has not been examined
@@ -30,7 +27,7 @@ class DirectoryPaths {
   Result<void> find_link(Attempt& a, Ino directory, Search& search);
 
   OperationRunner& runner_;
-  std::map<Ino, Link> links_;
+  std::map<Ino, NameLink> links_;
 };
 
 }  // namespace etcfs::fs
