@@ -17,6 +17,7 @@
 #include "ctl/requests/mount_request.h"
 #include "input/mounts.h"
 #include "input/values.h"
+#include "rt/rate_limit.h"
 #include "rt/rt.h"
 #include "volume/client.h"
 #include "volume/control_ioctl.h"
@@ -91,7 +92,7 @@ class Defrag {
       if (error == EINVAL) error = set_request(path, kMove, request, ::lsetxattr);  // up to 0.3
       if (error == 0) {
         moved_ += bytes;
-        pause_for(bytes, options_.rate_bytes);
+        limit_.charge_and_wait(bytes, options_.rate_bytes);
       }
       if (error != EBUSY || tries == kTries) return error;
       rt::sleep_for(kPause);
@@ -99,6 +100,7 @@ class Defrag {
   }
 
   const DefragOptions& options_;
+  rt::RateLimit limit_;
   std::ostream& out_;
   std::ostream& err_;
   std::uint64_t files_ = 0, moved_ = 0, busy_ = 0, full_ = 0, shared_ = 0;

@@ -36,6 +36,7 @@ Job::Job(meta::Kv& kv, const meta::Keys& keys, const meta::Guard& guard, const O
       options_(options),
       state_(std::move(state)),
       pass_(state_.current.value_or(meta::ScrubPass{})),
+      rate_(kBurst),
       checkpoint_due_(rt::now() + options.checkpoint_interval) {
   pass_.node = guard.node();
   pass_.epoch = guard.epoch();
@@ -56,7 +57,7 @@ Result<meta::RangeReply> Job::retry(const std::function<Result<meta::RangeReply>
     newest_ = reply->revision;
     std::uint64_t cost = kRequestKeys;
     for (const meta::KeyValue& kv : reply->kvs) cost += 1 + kv.value.size() / kKeyBytes;
-    charge(cost, pass_.key_rate.value_or(options_.key_rate));
+    rate_.charge(cost, pass_.key_rate.value_or(options_.key_rate));
     pass_.keys += reply->kvs.size();
     metrics::add(metrics::Counter::kScrubKeys, reply->kvs.size());
     return reply;
@@ -104,13 +105,8 @@ meta::PagedRange Job::families(std::string_view kind, Family end, meta::RangeOp 
   return meta::PagedRange::of_families(keys_, kind, std::move(op), end);
 }
 
-void Job::charge(std::uint64_t amount, std::uint64_t rate) {
-  if (rate == 0) return;
-  ready_at_ = std::max(ready_at_, rt::now() - kBurst) + Nanos(amount * 1'000'000'000 / rate);
-}
-
 void Job::charge_read(std::uint64_t bytes) {
-  charge(std::max(bytes, kSmallestRead), pass_.data_rate.value_or(options_.data_rate));
+  rate_.charge(std::max(bytes, kSmallestRead), pass_.data_rate.value_or(options_.data_rate));
   pass_.read_bytes += bytes;
   metrics::add(metrics::Counter::kScrubReadBytes, bytes);
 }
@@ -119,8 +115,8 @@ Result<void> Job::pace() {
   for (;;) {
     if (urgent_work_) ETCFS_CHECK(urgent_work_());
     if (rt::now() >= commit_due_) ETCFS_CHECK(commit());
-    if (rt::now() >= ready_at_) return {};
-    rt::sleep_until(std::min<Time>({ready_at_, commit_due_, rt::now() + kLongestSleep}));
+    if (rt::now() >= rate_.ready_at()) return {};
+    rt::sleep_until(std::min<Time>({rate_.ready_at(), commit_due_, rt::now() + kLongestSleep}));
   }
 }
 
@@ -183,7 +179,7 @@ Result<std::uint64_t> Job::commit(std::vector<meta::KvOp> ops) {
     if (!reply) return reply.error();
     newest_ = std::max(newest_, state_.revision);
     commit_due_ = rt::now() + options_.checkpoint_interval;
-    charge(kRequestKeys * txn.success.size(), pass_.key_rate.value_or(options_.key_rate));
+    rate_.charge(kRequestKeys * txn.success.size(), pass_.key_rate.value_or(options_.key_rate));
     metrics::set(metrics::Gauge::kScrubProgress, pass_.percent());
     std::uint64_t succeeded = 0;
     for (const meta::OpReply& op : reply->ops) {

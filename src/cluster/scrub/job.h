@@ -11,6 +11,7 @@
 #include "meta/paged_range.h"
 #include "meta/schema/scrub.h"
 #include "rt/pacer.h"
+#include "rt/rate_limit.h"
 
 namespace etcfs::cluster::scrub {
 
@@ -65,7 +66,6 @@ class Job {
 
  private:
   Result<meta::RangeReply> retry(const std::function<Result<meta::RangeReply>(Time)>& request);
-  void charge(std::uint64_t amount, std::uint64_t rate);
 
   meta::Kv& kv_;
   const meta::Keys& keys_;
@@ -79,7 +79,8 @@ class Job {
   std::function<Result<void>()> urgent_work_;
   bool journal_dropped_ = false;  // for lack of room in etcd
   Revision newest_;
-  Time ready_at_{}, commit_due_{}, checkpoint_due_;
+  rt::RateLimit rate_;
+  Time commit_due_{}, checkpoint_due_;
 };
 
 }  // namespace etcfs::cluster::scrub

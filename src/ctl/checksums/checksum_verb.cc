@@ -12,6 +12,7 @@
 #include "ctl/sync.h"
 #include "ctl/volumes/common.h"
 #include "input/mounts.h"
+#include "rt/rate_limit.h"
 
 namespace etcfs::ctl {
 namespace {
@@ -83,7 +84,7 @@ class ChecksumAdder {
       in_place_ += in_place * kBlockBytes;
       borrowed_ += borrowed * kBlockBytes;
       progress_.show("adding checksums (MiB)", (added_ + converted_) / kMiB, 0);
-      pause_for((added + converted) * kBlockBytes, rate_);
+      limit_.charge_and_wait((added + converted) * kBlockBytes, rate_);
     } while (block != 0);
     return {};
   }
@@ -130,6 +131,7 @@ class ChecksumAdder {
   }
 
   const std::uint64_t rate_;
+  rt::RateLimit limit_;
   std::ostream& err_;
   Progress progress_;
   std::uint64_t files_ = 0, in_snapshots_ = 0, failed_ = 0;

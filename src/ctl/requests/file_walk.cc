@@ -5,7 +5,6 @@
 #include <vector>
 
 #include "base/text.h"
-#include "rt/rt.h"
 
 namespace etcfs::ctl {
 
@@ -33,12 +32,6 @@ Result<void> for_each_file(const std::string& path, const FileVisitor& visit) {
       return invalid(escape_controls(directory) + ": " + error.message());
   }
   return {};
-}
-
-void pause_for(std::uint64_t bytes, std::uint64_t rate) {
-  if (rate == 0 || bytes == 0) return;
-  rt::sleep_for(Nanos(
-      static_cast<std::int64_t>(static_cast<double>(bytes) * 1e9 / static_cast<double>(rate))));
 }
 
 }  // namespace etcfs::ctl

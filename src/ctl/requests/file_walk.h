@@ -1,4 +1,4 @@
-// For the verbs that ask a mount to work on each file of a tree, at a limited rate.
+// For the verbs that ask a mount to work on each file of a tree.
 #pragma once
 
 #include <sys/stat.h>
@@ -16,8 +16,5 @@ using FileVisitor = std::function<Result<void>(const std::string& path, const st
 // Visits the regular files at or below `path` that are not empty. It stays on one filesystem,
 // follows no symbolic link, and skips what is deleted meanwhile.
 Result<void> for_each_file(const std::string& path, const FileVisitor& visit);
-
-// Sleeps for the time that these bytes take at `rate` bytes per second; 0 is unlimited.
-void pause_for(std::uint64_t bytes, std::uint64_t rate);
 
 }  // namespace etcfs::ctl

@@ -9,6 +9,7 @@
 #include "fs/file/extents/fragmented_ranges.h"
 #include "meta/paged_range.h"
 #include "meta/schema/features.h"
+#include "rt/rate_limit.h"
 
 namespace etcfs::fs {
 namespace {
@@ -106,6 +107,7 @@ Result<std::uint64_t> Mover::move_part(Ino ino, std::uint64_t* block, std::uint6
 Result<void> Mover::move_file(Ino ino, std::uint64_t first, std::uint64_t end, std::uint64_t rate,
                               const FileIo::Which& which) {
   unsigned tries = 0;
+  rt::RateLimit limit;
   for (std::uint64_t block = first; block < end && !d_.lifecycle.stopping();) {
     if (d_.read_only()) return Reason::kReadOnly;
     // Idle nodes keep their locks, so an operator's request must revoke them.
@@ -122,9 +124,8 @@ Result<void> Mover::move_file(Ino ino, std::uint64_t first, std::uint64_t end, s
     tries = 0;
     const std::uint64_t bytes = *moved << kBlockShift;
     progress_.bytes += bytes;
-    if (bytes > 0)
-      rest(Nanos(
-          static_cast<std::int64_t>(static_cast<double>(bytes) * 1e9 / static_cast<double>(rate))));
+    limit.charge(bytes, rate);
+    if (bytes > 0) rest(limit.ready_at() - rt::now());
   }
   return {};
 }
