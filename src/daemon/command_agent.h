@@ -1,4 +1,4 @@
-// Fences with an executable of the operator's: the contract is in docs/architecture/fencing.md.
+// Fences with an executable of the operator's: the contract is in docs/runbooks/fencing.md.
 #pragma once
 
 #include <optional>

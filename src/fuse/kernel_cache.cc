@@ -19,10 +19,10 @@
 #include "base/log.h"
 #include "fuse/notifier.h"
 #include "fuse/procfs/kernel_locks.h"
-#include "fuse/procfs/kernel_stack.h"
 #include "fuse/procfs/lease_breaker.h"
 #include "fuse/protocol.h"
 #include "fuse/thread_pool.h"
+#include "os/kernel_stack.h"
 #include "rt/cancel.h"
 #include "rt/post_fd.h"
 #include "rt/wait_account.h"
@@ -95,6 +95,7 @@ struct KernelCache::Impl {
   ThreadPool background{"kc-back", kMostBackgroundThreads};
   ThreadPool sizes{"kc-size", kMostSizeThreads};
   ThreadPool writers{"kc-write", kMostBackgroundThreads};
+  EvictionGuard evictions;
   OwnMount mount;
   LeaseBreaker leases;
   std::set<std::shared_ptr<Batch>> waiting;  // for its end; the order has no effect
@@ -116,7 +117,10 @@ void KernelCache::attach(int fd) {
   ETCFS_ASSERT(impl_->descriptor >= 0);
   for (ThreadPool* pool : {&impl_->names, &impl_->pages, &impl_->background})
     pool->keep(impl_->descriptor);
+  impl_->evictions.attach(impl_->descriptor);
 }
+
+EvictionGuard& KernelCache::evictions() { return impl_->evictions; }
 
 void KernelCache::set_expire_entries(bool can) { impl_->expire_entries = can; }
 
@@ -166,7 +170,7 @@ std::optional<KernelCache::LookupStep> KernelCache::lookup_step(std::int32_t pid
   if (word == "running") return std::nullopt;
   const long call = word.empty() ? -1 : std::strtol(word.c_str(), nullptr, 10);
   if (!is_rename(call) && !is_inspection(call)) return LookupStep::kNone;
-  const KernelStack stack = KernelStack::of(pid);
+  const os::KernelStack stack = os::KernelStack::of(pid);
   if (stack.empty()) return is_rename(call) ? LookupStep::kUnknown : LookupStep::kNone;
   const LookupStep step = stack.walks_to_parent() ? LookupStep::kPath
                           : stack.revalidates()   ? LookupStep::kRevalidation
@@ -183,17 +187,18 @@ bool KernelCache::only_inspects(std::int32_t pid) const {
 }
 
 bool KernelCache::only_checks_permissions(std::int32_t pid) const {
-  return pid > 0 && !rt::cancelled() && KernelStack::of(pid).checks_permissions();
+  return pid > 0 && !rt::cancelled() && os::KernelStack::of(pid).checks_permissions();
 }
 
 bool KernelCache::checks_target_directory(std::int32_t pid) const {
-  return pid > 0 && !rt::cancelled() && KernelStack::of(pid).checks_target(/*directory=*/true);
+  return pid > 0 && !rt::cancelled() && os::KernelStack::of(pid).checks_target(/*directory=*/true);
 }
 
 bool KernelCache::maps_direct() const { return impl_->maps_direct; }
 
 void KernelCache::detach() {
   const int fd = std::exchange(impl_->descriptor, -1);
+  impl_->evictions.detach();
   {
     std::lock_guard lock(impl_->post_mu);
     impl_->closed = true;
@@ -321,8 +326,7 @@ bool KernelCache::write_back(const std::vector<Ino>& files, const std::function<
 }
 
 void KernelCache::invalidate_attributes(Ino ino) {
-  if (impl_->descriptor < 0) return;
-  log_unless_gone("inval_attributes", ino, notify_inval_inode(impl_->descriptor, ino, -1, 0));
+  log_unless_gone("inval_attributes", ino, impl_->evictions.invalidate_attributes(ino));
 }
 
 void KernelCache::break_leases(Ino file, bool writes) {
@@ -382,9 +386,7 @@ bool KernelCache::teach_size(Ino ino, std::uint64_t size, Time deadline) {
   return t->known;
 }
 
-bool KernelCache::has_inode(Ino ino) {
-  return impl_->descriptor >= 0 && probe_inode(impl_->descriptor, ino);
-}
+bool KernelCache::has_inode(Ino ino) { return impl_->evictions.has_inode(ino); }
 
 // The root is always in use, so pruning it only tests for the notification.
 bool KernelCache::can_evict() {

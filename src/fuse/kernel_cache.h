@@ -18,6 +18,7 @@
 #include <vector>
 
 #include "fs/kernel/kernel_cache.h"
+#include "fuse/eviction/eviction_guard.h"
 #include "fuse/kernel_size.h"
 #include "rt/rt.h"
 
@@ -29,6 +30,7 @@ class KernelCache final : public fs::KernelCache {
   ~KernelCache() override;
   // The descriptor of the mount, to be duplicated.
   void attach(int fd);
+  EvictionGuard& evictions();  // for the session, which tells it what the kernel caches
   // The kernel knows how to expire names (before 6.2 it would unmount what is mounted below them);
   // until this is said, expire_names() is false.
   void set_expire_entries(bool can);

@@ -18,7 +18,7 @@ namespace etcfs::fuse {
 int notify_expire_entry(int fd, Ino parent, std::string_view name);
 // offset < 0: attributes only; length 0: to the end.
 int notify_inval_inode(int fd, Ino ino, std::int64_t offset, std::int64_t length);
-// Whether the kernel has the inode. Changes nothing, and does not block.
+// Whether the kernel has the inode. Changes nothing, and blocks only during its eviction.
 bool probe_inode(int fd, Ino ino);
 // The requests that have been read and not answered come again.
 int notify_resend(int fd);

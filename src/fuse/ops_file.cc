@@ -7,6 +7,7 @@
 
 #include "base/metrics.h"
 #include "fs/open/own_open.h"
+#include "fuse/eviction/eviction_guard.h"
 #include "fuse/kernel_size.h"
 #include "fuse/ops.h"
 #include "fuse/reply.h"
@@ -61,8 +62,14 @@ void open(Request& req) {
   if (!req.payload(out)) (void)req.fs().release(ino, open->handle, 0);
 }
 
+void note_transfer(const Request& req, std::uint32_t open_flags, std::uint64_t offset) {
+  if (req.options().evictions && !(open_flags & O_DIRECT))
+    req.options().evictions->note_cached(req.ino(), offset);
+}
+
 void read(Request& req) {
   const auto& in = req.arg<fuse_read_in>();
+  note_transfer(req, in.flags, in.offset);
   const Result<fs::ReadReply> bytes = req.fs().read(req.ino(), in.fh, in.offset, in.size,
                                                     (in.read_flags & FUSE_READ_LOCKOWNER) != 0);
   if (!bytes) return req.error(bytes.error());
@@ -72,6 +79,7 @@ void read(Request& req) {
 
 void write(Request& req) {
   const auto& in = req.arg<fuse_write_in>();
+  note_transfer(req, in.flags, in.offset);
   const fs::WriteFlags flags = to_write_flags(in);
   block::Buffer* const buffer = req.written();
   const auto bytes = buffer ? std::span<const std::byte>(buffer->data(), in.size)

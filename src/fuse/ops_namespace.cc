@@ -4,6 +4,7 @@
 #include <string>
 
 #include "fuse/kernel_size.h"
+#include "fuse/eviction/eviction_guard.h"
 #include "fuse/ops.h"
 #include "fuse/procfs/write_checks.h"
 #include "fuse/request.h"
@@ -26,7 +27,9 @@ void lookup(Request& req) {
 
 // Between two epochs there is no Filesystem, and the next one starts without counts.
 void forget_node(Request& req, std::uint64_t node, std::uint64_t lookups) {
-  if (req.has_fs() && !is_stand_in(node)) req.fs().forget(to_ino(node), lookups);
+  if (is_stand_in(node)) return;
+  if (req.options().evictions) req.options().evictions->note_forget(to_ino(node));
+  if (req.has_fs()) req.fs().forget(to_ino(node), lookups);
 }
 
 void forget(Request& req) { forget_node(req, req.node(), req.arg<fuse_forget_in>().nlookup); }

@@ -24,6 +24,7 @@ namespace etcfs::fuse {
 
 enum class ReaddirPlus { kAlways, kAuto, kNever };
 
+class EvictionGuard;
 class LockHolders;
 class RequestTracker;
 class SyncBarrier;
@@ -40,6 +41,7 @@ struct SessionOptions {
   fs::LossLedger* losses = nullptr;
   RequestTracker* tracker = nullptr;
   LockHolders* holders = nullptr;
+  EvictionGuard* evictions = nullptr;
   SyncBarrier* barrier = nullptr;    // if this kernel sends no SYNCFS
   bool asynchronous_release = true;  // false on fuseblk with some kernels
   std::size_t page_bytes = 4096;     // of this host

@@ -9,10 +9,12 @@
 #include <array>
 #include <atomic>
 #include <chrono>
+#include <cstdio>
 #include <functional>
 #include <set>
 #include <thread>
 
+#include "os/kernel_stack.h"
 #include "os/loop_device.h"
 #include "os/one_file_server.h"
 #include "os/own_files.h"
@@ -30,6 +32,7 @@ constexpr std::uint64_t kDirectIoAllowMmap = 1ULL << 36;
 constexpr unsigned kCompleteFuseblkMinor = 45;  // Linux 6.18
 constexpr auto kReleaseDelay = 250ms;
 constexpr int kProbePollMs = 1;
+constexpr int kStackReads = 100;  // a caller that has not gone to sleep yet shows no stack
 constexpr off_t kScratchDeviceBytes = 4096;
 
 // One private mount. A second thread uses it, and the caller's thread serves it.
@@ -57,6 +60,16 @@ class Trial {
     const int directory = ::openat(root.get(), ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     closing_ = true;
     return directory >= 0 && ::close(directory) == 0 && closing_.exchange(false);
+  }
+
+  // For the client: whether the kernel's stack passes the test at the first request of the call.
+  using StackTest = bool (*)(const KernelStack&);
+  bool stack_passes(StackTest test, const std::function<void()>& call) {
+    stack_passed_ = false;
+    stack_test_ = test;
+    call();
+    stack_test_ = nullptr;
+    return stack_passed_;
   }
 
   bool saw(std::uint32_t opcode) const { return opcodes_.contains(opcode); }
@@ -89,8 +102,17 @@ class Trial {
     opcodes_.insert(request.opcode);
     if (request.opcode == FUSE_INIT) init_ = *reinterpret_cast<const fuse_init_in*>(&request + 1);
     if (request.opcode == FUSE_RELEASEDIR) delay_release();
+    if (request.opcode == FUSE_LOOKUP || request.opcode == FUSE_ACCESS) test_stack(request.pid);
     server_.answer(request);
     if (request.opcode == FUSE_INIT) prunes_ = accepts_prune();
+  }
+
+  void test_stack(std::uint32_t tid) {
+    const StackTest test = stack_test_.exchange(nullptr);
+    for (int read = 0; test && !stack_passed_ && read < kStackReads; ++read) {
+      if (read > 0) ::poll(nullptr, 0, kProbePollMs);
+      stack_passed_ = test(KernelStack::of(static_cast<std::int32_t>(tid)));
+    }
   }
 
   void delay_release() {
@@ -109,12 +131,29 @@ class Trial {
   }
 
   const Fd connection_{::open("/dev/fuse", O_RDWR | O_CLOEXEC | O_NONBLOCK)};
-  const OneFileServer server_{connection_.get(), ""};
-  std::atomic<bool> closing_ = false;
+  const OneFileServer server_{connection_.get(), "", /*entry_seconds=*/0};
+  std::atomic<bool> closing_ = false, stack_passed_ = false;
+  std::atomic<StackTest> stack_test_ = nullptr;
   std::set<std::uint32_t> opcodes_;
   fuse_init_in init_{};
   bool prunes_ = false;
 };
+
+// The calls fail, which does not matter. The second one leaves an expired entry for the third.
+bool recognizes_stacks(Trial& trial, int root) {
+  const auto on_path = [](const KernelStack& stack) { return stack.walks_to_parent(); };
+  const auto at_new_name = [](const KernelStack& stack) {
+    return stack.looks_up_last_name() && !stack.revalidates();
+  };
+  const auto at_cached_name = [](const KernelStack& stack) {
+    return stack.revalidates() && !stack.walks_to_parent();
+  };
+  const auto at_check = [](const KernelStack& stack) { return stack.checks_target(true); };
+  return trial.stack_passes(on_path, [&] { ::renameat(root, "a/b", root, "c"); }) &&
+         trial.stack_passes(at_new_name, [&] { ::unlinkat(root, "d", 0); }) &&
+         trial.stack_passes(at_cached_name, [&] { ::renameat(root, "d", root, "e"); }) &&
+         trial.stack_passes(at_check, [&] { (void)::faccessat(root, ".", W_OK, 0); });
+}
 
 void probe_fuseblk(KernelSupport& support) {
   Trial trial;
@@ -130,10 +169,12 @@ void probe_fuseblk(KernelSupport& support) {
 
 Result<KernelSupport> probe_kernel() {
   Trial trial;
-  ETCFS_CHECK(trial.run(/*fuseblk=*/false, [](const Fd& root, const LoopDevice&) {
+  bool shows_stacks = false;
+  ETCFS_CHECK(trial.run(/*fuseblk=*/false, [&](const Fd& root, const LoopDevice&) {
     struct statx status {};
     ::statx(root.get(), "", AT_EMPTY_PATH | AT_STATX_FORCE_SYNC, STATX_BTIME | STATX_SIZE, &status);
     const Fd refused(::openat(root.get(), ".", O_TMPFILE | O_WRONLY | O_CLOEXEC, 0600));
+    shows_stacks = recognizes_stacks(trial, root.get());
   }));
   const fuse_init_in& init = trial.init();
   const std::uint64_t flags = init.flags | std::uint64_t{init.flags2} << 32;
@@ -143,7 +184,8 @@ Result<KernelSupport> probe_kernel() {
                         .maps_direct = (flags & kDirectIoAllowMmap) != 0,
                         .sends_tmpfile = trial.saw(FUSE_TMPFILE),
                         .sends_statx = trial.saw(kStatxOpcode),
-                        .prunes = trial.prunes()};
+                        .prunes = trial.prunes(),
+                        .shows_stacks = shows_stacks};
   if (init.minor >= kCompleteFuseblkMinor)
     support.sends_syncfs = support.releases_asynchronously = true;
   else

@@ -19,6 +19,8 @@ struct KernelSupport {
   bool sends_syncfs = false;
   bool releases_asynchronously = false;
   bool allows_writer = false;  // of the mounted device; tried only below protocol 7.45
+
+  bool shows_stacks = false;  // KernelStack can read a caller's stack, and recognizes each step
 };
 
 // Needs the right to mount. Blocks the thread, for a quarter of a second on some kernels.

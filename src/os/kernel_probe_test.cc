@@ -5,6 +5,7 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
+#include "os/kernel_stack.h"
 #include "os/loop_device.h"
 
 namespace etcfs::os {
@@ -22,6 +23,7 @@ TEST(KernelProbe, FindsWhatTheProtocolVersionPromises) {
   EXPECT_GE(kernel->maps_direct, minor >= 39);
   EXPECT_GE(kernel->sends_statx, minor >= 39);
   EXPECT_GE(kernel->prunes, minor >= 45);
+  EXPECT_EQ(kernel->shows_stacks, !KernelStack::of(::gettid()).empty());
 }
 
 TEST(LoopDevice, ShowsItsFileAndOpensByNumber) {

@@ -10,7 +10,6 @@ namespace etcfs::os {
 namespace {
 
 constexpr std::uint64_t kFileNode = 2;
-constexpr std::uint64_t kForeverSeconds = 1ULL << 31;
 constexpr std::uint32_t kMaxWrite = 4096;
 
 template <class T>
@@ -41,7 +40,7 @@ void OneFileServer::answer(const fuse_in_header& request) const {
                                          .max_write = kMaxWrite});
     case FUSE_LOOKUP:
       return send(request, fuse_entry_out{.nodeid = kFileNode,
-                                          .entry_valid = kForeverSeconds,
+                                          .entry_valid = entry_seconds_,
                                           .attr_valid = kForeverSeconds,
                                           .attr = attributes_of(kFileNode)});
     case FUSE_GETATTR:

@@ -12,6 +12,7 @@ import sys
 
 import testbed
 from testbed import bin_dir, run, wait_for
+from testbed.workers import repeating
 
 PAGE = 4096
 # Opens a path and runs a statement. After each line of input, it prints the value of an expression.
@@ -96,6 +97,21 @@ class EventLoop(testbed.Case):
             with self.hung():
                 (self.b / "v/log").write_text("after the fence")
             self.assertEqual("after the fence", (self.a / "v/log").read_text())
+
+    def test_the_loop_does_not_wait_while_the_kernel_evicts_a_large_file(self):
+        volume = self.a / "evicted"
+        ctl = [bin_dir() / "etcfsctl"]
+        run([*ctl, "volume", "create", volume])
+        with open(volume / "image", "w+b") as image:
+            image.truncate(1 << 30)
+            run([*ctl, "snapshot", "create", volume, "s"])
+            while image.read(1 << 20):
+                pass
+        stack, seen = pathlib.Path(f"/proc/{self.bed.serving('a')}/stack"), set()
+        with repeating(lambda: seen.add(stack.read_text()), 0.002):
+            run([*ctl, "volume", "rollback", volume, "s"])
+        self.assertIn("epoll", "".join(seen))
+        self.assertNotIn("wait_on_freeing_inode", "".join(seen))
 
     def test_programs_read_nothing_stale_while_the_serving_process_hangs(self):
         here, there = self.a / "hung", self.b / "hung"

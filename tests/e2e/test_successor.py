@@ -211,6 +211,7 @@ class Successor(testbed.Case):
         """The kernel asks again for what has been done: each thousandth answer is not given."""
         with unittest.mock.patch.dict(os.environ, ETCFS_TEST_DIE_ONE_IN="1000"):
             point = self.bed.mount("dying")
+        self.bed.wait_for_log("dying", "a variable for tests is set")
         stop = self.bed.dir / "stop"
         (point / "d").mkdir()
         program = subprocess.Popen([sys.executable, "-c", NAMES, str(point / "d"), str(SEED),

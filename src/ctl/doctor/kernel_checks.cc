@@ -12,7 +12,7 @@ struct KernelFeature {
   const char *name, *consequence, *advice;
 };
 
-constexpr std::array<KernelFeature, 7> kKernelFeatures{{
+constexpr std::array<KernelFeature, 8> kKernelFeatures{{
     {&KernelSupport::expires_names, "name-expiry",
      "the first change in a directory that another node has just used takes up to 1.2 s",
      "Use Linux 6.5 or later, or a vendor's kernel with FUSE_HAS_EXPIRE_ONLY."},
@@ -31,6 +31,10 @@ constexpr std::array<KernelFeature, 7> kKernelFeatures{{
      "Use Linux 6.1 or later."},
     {&KernelSupport::sends_statx, "birth-time", "statx reports no birth time",
      "Use Linux 6.6 or later."},
+    {&KernelSupport::shows_stacks, "kernel-stacks",
+     "callers' kernel stacks are unreadable or unfamiliar, so moving a directory that another node "
+     "has just moved can fail with ESTALE, and access(W_OK) can succeed in snapshots",
+     "Use a kernel with CONFIG_STACKTRACE, and let the daemon read /proc/PID/stack."},
 }};
 
 Check check_sync(const KernelSupport& kernel, std::optional<MountKind> mount) {

@@ -5,7 +5,8 @@
 namespace etcfs::ctl::doctor {
 namespace {
 
-constexpr os::KernelSupport kComplete{45, true, true, true, true, true, true, true, true};
+constexpr os::KernelSupport kComplete{45,   true, true, true,  true, true,
+                                      true, true, true, false, true};
 constexpr os::KernelSupport kOldest{.fuse_minor = 32, .allows_writer = true};
 
 // The names of the checks that have not passed.
@@ -21,7 +22,8 @@ std::string lacking(const Result<os::KernelSupport>& kernel, std::optional<Mount
 TEST(KernelChecks, ListEachMissingFeature) {
   EXPECT_EQ(lacking(kComplete), "");
   EXPECT_EQ(lacking(kOldest),
-            "name-expiry killpriv direct-mmap async-direct-io inode-eviction tmpfile birth-time");
+            "name-expiry killpriv direct-mmap async-direct-io inode-eviction tmpfile birth-time "
+            "kernel-stacks");
   EXPECT_EQ(lacking(invalid("not permitted")), "sync");
 }
 

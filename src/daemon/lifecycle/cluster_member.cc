@@ -5,6 +5,7 @@
 #include "base/log.h"
 #include "cluster/margin.h"
 #include "cluster/outage.h"
+#include "daemon/lifecycle/test_variables.h"
 #include "daemon/loss_report.h"
 #include "daemon/version.h"
 #include "fs/rejoin/ended_epoch.h"
@@ -48,7 +49,7 @@ NodeConfig node_settings(const Config& config) {
   node.discard = config.discard;
   node.fs.cached_inodes = config.caches().cached_inodes;
   node.fs.mover.rate = config.mover_rate;
-  if (const char* text = std::getenv("ETCFS_TEST_SCHEDULE_HOUR"))
+  if (const char* text = kScheduleHour.value())
     node.fs.schedule_hour = std::chrono::seconds(std::max(std::strtol(text, nullptr, 10), 1L));
   node.metrics = !config.metrics.empty();
   node.metrics_volumes = config.metrics_volumes;

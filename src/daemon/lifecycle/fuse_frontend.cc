@@ -12,6 +12,7 @@
 #include "block/identity.h"
 #include "daemon/environment/confinement.h"
 #include "daemon/environment/dead_mount.h"
+#include "daemon/lifecycle/test_variables.h"
 #include "daemon/mount.h"
 #include "daemon/options/long_options.h"
 #include "fuse/recovery/mount_guard.h"
@@ -30,15 +31,17 @@ constexpr Nanos kUnsealedWait = 50ms;
 
 // For tests; see SessionOptions.
 unsigned die_one_in() {
-  const char* text = std::getenv("ETCFS_TEST_DIE_ONE_IN");
+  const char* text = kDieOneIn.value();
   return text ? static_cast<unsigned>(std::strtoul(text, nullptr, 10)) : 0;
 }
 
 os::KernelSupport kernel_support() {
   const Result<os::KernelSupport> probed = os::probe_kernel();
   if (!probed) ETCFS_LOG_INFO("cannot probe the kernel", log::field("why", probed.message()));
+  if (probed && !probed->shows_stacks)
+    ETCFS_LOG_WARN("cannot use the callers' kernel stacks; etcfsctl doctor names the effects");
   os::KernelSupport support = probed.value_or(os::KernelSupport{});
-  if (std::getenv("ETCFS_TEST_NO_SYNCFS")) {
+  if (kNoSyncfs.value()) {
     support.sends_syncfs = false;
     support.allows_writer = true;
   }
@@ -171,6 +174,7 @@ Result<void> FuseFrontend::mount(fs::Filesystem& fs, const std::string& uuid) {
                            .losses = handover.losses(),
                            .tracker = &d_.monitor.tracker(),
                            .holders = &holders_,
+                           .evictions = &kernel_.evictions(),
                            .barrier = is_fuseblk() ? barrier_.get() : nullptr,
                            .asynchronous_release = asynchronous_release_,
                            .page_bytes = static_cast<std::size_t>(::getpagesize()),
@@ -188,6 +192,7 @@ Result<void> FuseFrontend::mount(fs::Filesystem& fs, const std::string& uuid) {
 Result<void> FuseFrontend::serve() {
   if (barrier_ && is_fuseblk())  // before the first change is acknowledged
     barrier_->start(parse_device(device_), [this] { session_->sync_for_barrier(); });
+  warn_of_test_variables();
   session_->start(session_fd_, [this] { d_.state.note_unmounted(); });
   if (!session_->wait_ready(rt::now() + kInitTimeout))
     return Err(Reason::kTimeout, "the kernel did not finish the mount");

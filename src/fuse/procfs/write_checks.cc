@@ -6,7 +6,7 @@
 #include <unistd.h>
 
 #include "fuse/caller_info.h"
-#include "fuse/procfs/kernel_stack.h"
+#include "os/kernel_stack.h"
 
 namespace etcfs::fuse {
 namespace {
@@ -92,12 +92,12 @@ bool is_write_check(const fs::Caller& caller, const fs::Attr& inode) {
   // A rename that the kernel permits gets its error from the request, which has both directories.
   const bool writes = renames(*call) ? mode_denies_writing(caller, inode)
                                      : asks_to_write(*call, S_ISDIR(inode.mode));
-  return writes && KernelStack::of(caller.pid).checks_target(S_ISDIR(inode.mode));
+  return writes && os::KernelStack::of(caller.pid).checks_target(S_ISDIR(inode.mode));
 }
 
 bool is_removal_lookup(std::int32_t tid) {
   const std::optional<SystemCall> call = await_system_call(tid);
-  return call && removes(*call) && KernelStack::of(tid).looks_up_last_name();
+  return call && removes(*call) && os::KernelStack::of(tid).looks_up_last_name();
 }
 
 }  // namespace etcfs::fuse

@@ -1,10 +1,10 @@
-#include "fuse/procfs/kernel_stack.h"
+#include "os/kernel_stack.h"
 
 #include <algorithm>
 #include <fstream>
 #include <sstream>
 
-namespace etcfs::fuse {
+namespace etcfs::os {
 namespace {
 
 // These check a directory on which a call acts, and none of them searches a path.
@@ -54,4 +54,4 @@ bool KernelStack::checks_target(bool directory) const {
   return frame != functions_.end() && std::ranges::any_of(kTargetCheckers, is_checker);
 }
 
-}  // namespace etcfs::fuse
+}  // namespace etcfs::os

@@ -1,8 +1,8 @@
 // KernelStack: tells from a waiting thread's kernel stack why the kernel has sent its request.
 //
 // The stack may be unreadable, and the kernel's compiler may have inlined any function that is not
-// called through a pointer. No guarantee therefore rests on the absence of a
-// function. This is the only place that names the kernel's functions.
+// called through a pointer. No guarantee therefore rests on the absence of a function. This is the
+// only place that names the kernel's functions, and probe_kernel() tests those of requests.
 #pragma once
 
 #include <cstdint>
@@ -10,7 +10,7 @@
 #include <string_view>
 #include <vector>
 
-namespace etcfs::fuse {
+namespace etcfs::os {
 
 class KernelStack {
  public:
@@ -22,6 +22,7 @@ class KernelStack {
   bool walks_to_parent() const;  // the name is not the last of its path
   bool revalidates() const { return has("dentry_revalidate"); }
   bool checks_permissions() const { return has("fuse_permission"); }  // called through a pointer
+  bool awaits_eviction() const { return has("wait_on_freeing_inode"); }
   // Both are false for the requests that overlayfs makes for a lower layer.
   bool looks_up_last_name() const;
   // A permission check of what the call acts on, as opposed to a directory on the way there.
@@ -33,4 +34,4 @@ class KernelStack {
   std::vector<std::string> functions_;  // the innermost first
 };
 
-}  // namespace etcfs::fuse
+}  // namespace etcfs::os

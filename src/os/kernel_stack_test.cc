@@ -1,8 +1,8 @@
-#include "fuse/procfs/kernel_stack.h"
+#include "os/kernel_stack.h"
 
 #include <gtest/gtest.h>
 
-namespace etcfs::fuse {
+namespace etcfs::os {
 namespace {
 
 KernelStack stack_of(std::initializer_list<std::string> functions) {
@@ -39,4 +39,4 @@ TEST(KernelStack, AnyFunctionOfTheWalkExcludesTheLastName) {
 }
 
 }  // namespace
-}  // namespace etcfs::fuse
+}  // namespace etcfs::os
