@@ -249,7 +249,7 @@ TEST(Schedules, ThatOfACopyPauses) {
     const meta::ControlReply set = s.query(s.a, {.operation = meta::ControlOperation::kSetSchedule,
                                                  .volume = copy.volumes.at(0).id,
                                                  .hourly = 1});
-    EXPECT_EQ(set.message, "the volume is a copy, so its schedule pauses until it is promoted");
+    EXPECT_EQ(set.message, "the volume is a replica, so its schedule pauses until it is promoted");
     sleep_until_hour(hour_now() + 1);
     EXPECT_FALSE(s.has(s.all("snapshot")));
   });

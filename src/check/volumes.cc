@@ -202,9 +202,9 @@ class VolumeCheck {
 
   void check_copy(VolumeId id, const meta::Volume& volume) {
     if (!volume.read_only)
-      report(Code::kVolumeCopy, keys_.volume(id), "the copy is not read-only");
+      report(Code::kVolumeCopy, keys_.volume(id), "the replica is not read-only");
     else if (counted_[id].inodes > 1)
-      report(Code::kVolumeCopy, keys_.volume(id), "the copy hides files of its own");
+      report(Code::kVolumeCopy, keys_.volume(id), "the replica hides files of its own");
   }
 
   bool has_broken_records(VolumeId id) const {

@@ -6,6 +6,7 @@
 
 #include "base/text.h"
 #include "ctl/commands.h"
+#include "ctl/help/overview.h"
 #include "ctl/output.h"
 #include "ctl/process/process.h"
 #include "ctl/progress/waiting.h"
@@ -80,7 +81,7 @@ struct Parsed {
 
 void add_mkfs(CLI::App& app, Parsed& p) {
   CLI::App* sub =
-      app.add_subcommand("mkfs", "Make a filesystem: an identity on the device, a root in etcd");
+      app.add_subcommand("mkfs", "Create a filesystem on a shared disk and in etcd");
   add_common(*sub, p.common, true);
   sub->add_option("--device", p.mkfs.device,
                   "The shared block device (or an image file, for one node alone)")
@@ -116,7 +117,7 @@ void add_mkfs(CLI::App& app, Parsed& p) {
 
 void add_check(CLI::App& app, Parsed& p) {
   CLI::App* sub = app.add_subcommand(
-      "check", "Read the whole filesystem at one moment and check its invariants; changes nothing");
+      "check", "Check all metadata for consistency, without changing anything");
   add_common(*sub, p.common, true);
   sub->add_option("--device", p.check.device,
                   "Also check this device's size, identity and stamp (default: that of the mount "
@@ -131,7 +132,7 @@ void add_check(CLI::App& app, Parsed& p) {
 }
 
 void add_extents(CLI::App& app, Parsed& p) {
-  CLI::App* sub = app.add_subcommand("extents", "Where the blocks of a file lie on the device");
+  CLI::App* sub = app.add_subcommand("extents", "Show where a file's data is on the disk");
   add_common(*sub, p.common, true);
   sub->add_option(
          "file", p.file,
@@ -389,29 +390,39 @@ int run_verb(const CLI::App& app, Parsed& p, std::ostream& out, std::ostream& er
   return run_session(p.common, out, err, verb.run, verb.failed_status);
 }
 
+class OverviewFormatter final : public CLI::Formatter {
+  std::string make_subcommands(const CLI::App* app, CLI::AppFormatMode) const override {
+    std::map<std::string, std::string> summaries;
+    for (const CLI::App* sub : app->get_subcommands({}))
+      summaries[sub->get_name()] = sub->get_description();
+    return command_overview(summaries);
+  }
+};
+
 }  // namespace
 
 int run(int argc, const char* const* argv, std::ostream& out, std::ostream& err) {
-  CLI::App app("etcfsctl: makes, watches and checks EtcFS filesystems", "etcfsctl");
+  CLI::App app("Sets up, inspects and repairs EtcFS filesystems", "etcfsctl");
   app.set_version_flag("--version", std::string("etcfsctl ") + kVersion);
   app.require_subcommand(1);
-  app.footer("etcfsctl COMMAND --help tells the options of a command.");
+  app.footer("etcfsctl COMMAND --help shows the options of a command.");
   Parsed p;
   add_mkfs(app, p);
-  add_plain(app, p, "status", "One look: etcd, device, space, nodes", &status);
-  add_plain(app, p, "nodes", "All nodes and what they are doing", &nodes);
+  add_plain(app, p, "status", "Show the state of etcd, the disk, the space and the nodes", &status);
+  add_plain(app, p, "nodes", "List the nodes with their state", &nodes);
   add_check(app, p);
   add_extents(app, p);
-  add_plain(app, p, "df", "Space and inodes, without a mount", &df);
+  add_plain(app, p, "df", "Show the used and free space; needs no mount", &df);
   add_plain(app, p, "upgrade",
-            "Enable all features; cannot be undone, and earlier releases cannot mount it then",
+            "Enable all new features for good; older releases cannot mount then",
             &upgrade);
   add_plain(app, p, "rescue",
-            "Make room in an etcd that is full (alarm NOSPACE), by nothing but deletes", &rescue);
+            "Make room in a full etcd (alarm NOSPACE); deletes no file", &rescue);
   const std::vector<Verb> verbs = declared_verbs();
   for (const Verb& verb : verbs) add_verb(app, p, verb);
   add_targets(app, p);
   accept_yes(app);
+  app.formatter(std::make_shared<OverviewFormatter>());  // earlier, the commands would inherit it
   auto args = input::with_explicit_ipv6_ports({argv + std::min(argc, 1), argv + argc});
   if (const auto r = put_command_first(app, args); !r) return usage_error(app, r.message(), err);
   try {

@@ -72,7 +72,7 @@ int sync_mount(const std::string& mountpoint, std::ostream& err) {
 
 Verb accept_loss_verb() {
   return {.name = "accept-loss",
-          .help = "Let a mount here rename, link and write the files that have lost changes",
+          .help = "Allow changes again to files that have lost unsynced writes here",
           .positionals = {{"MOUNTPOINT", "Where the filesystem is mounted"}},
           .run_without_etcd = accept_loss};
 }

@@ -33,8 +33,8 @@ Result<Admission> admit_to_copy(const Open& options, const Offer& source, const 
   if (options.full) return Admission{link, 0, replaces};
   if (replaces)
     return invalid(fmt::format(
-        "it is a copy of {} as of {}, and this volume lacks the snapshot that it shows. If this "
-        "volume was restored, the copy may be newer: promote it, and get its files back. --full "
+        "it is a replica of {} as of {}, and this volume lacks the snapshot that it shows. If this "
+        "volume was restored, the replica may be newer: promote it, and get its files back. --full "
         "replaces them, and keeps them in a snapshot",
         in_quotes(shown->record.replica->peer), utc({.sec = shown->record.replica->taken})));
   return Admission{link, common ? common->id : 0};
@@ -45,15 +45,16 @@ Result<Admission> admit_reversal(const Open& options, const Offer& source,
   const meta::ReplicaMark* common = common_mark(source, snapshots, 0);
   if (!common)
     return invalid(
-        "it is no copy, and has no snapshot in common with this volume; choose another name");
+        "it is not a replica, and has no snapshot in common with this volume; choose another name");
   if (source.from_copy)
-    return invalid("it is no copy, but this volume is; to reverse the direction, promote this one");
+    return invalid(
+        "it is not a replica, but this volume is; to reverse the direction, promote this one");
   if (source.generation <= volume.replica.generation && !(options.reverse && options.force))
     return invalid(
         "it has been promoted, so it is not overwritten. To keep its changes, run volume replicate "
         "--reverse from there; to give them up, pass --reverse --force here");
   if (!options.reverse)
-    return invalid("it is the former source of this volume; --reverse makes it the copy");
+    return invalid("it is the former source of this volume; --reverse makes it the replica");
   if (options.discard)  // the daemon checks this too, but only after the transfer
     ETCFS_CHECK(meta::check_not_held(volume));
   return Admission{common->link, options.full ? 0 : common->id};

@@ -60,7 +60,7 @@ meta::replication::Names missing_snapshots(const Snapshots& of_copy,
   const auto refuse = [&](const std::string& name, std::string_view reason) {
     if (++refused <= kMaxNamedRefusals)
       warnings.push_back(
-          fmt::format("the copy lacks the snapshot {}: {}", in_quotes(name), reason));
+          fmt::format("the replica lacks the snapshot {}: {}", in_quotes(name), reason));
   };
   for (const auto& entry : of_source.entries) {
     if (const auto found = present.find(entry.name); found != present.end()) {
@@ -73,7 +73,7 @@ meta::replication::Names missing_snapshots(const Snapshots& of_copy,
     }
   }
   if (refused > kMaxNamedRefusals)
-    warnings.push_back(fmt::format("the copy lacks {} more", refused - kMaxNamedRefusals));
+    warnings.push_back(fmt::format("the replica lacks {} more", refused - kMaxNamedRefusals));
   return missing;
 }
 

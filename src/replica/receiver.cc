@@ -101,7 +101,7 @@ Result<meta::VolumeInfo> Receiver::current_volume() {
   ETCFS_TRY(const meta::ControlReply now,
             site_->call({.operation = ControlOperation::kListVolumes, .volume = site_->lineage()}));
   if (now.volumes.empty() || now.volumes[0].record.replica != site_->volume().record.replica)
-    return invalid("the copy was promoted or removed during the run");
+    return invalid("the replica was promoted or removed during the run");
   return now.volumes[0];
 }
 
@@ -261,11 +261,11 @@ Result<void> Receiver::finish(std::string_view frame) {
   }
   wire::Done done{.warnings = apply_settings(*site_, finish.settings)};
   if (options_.keep_given && options_.keep < volume.copy.min_keep)
-    done.warnings.push_back(
-        fmt::format("the copy keeps {} snapshots, as its --min-keep says", volume.copy.min_keep));
+    done.warnings.push_back(fmt::format("the replica keeps {} snapshots, as its --min-keep says",
+                                        volume.copy.min_keep));
   if (const std::uint64_t room = site_->etcd_room().value_or(needed); needed > room)
     done.warnings.push_back(
-        fmt::format("the copy cannot be promoted: its files need {} in etcd, which has room for "
+        fmt::format("the replica cannot be promoted: its files need {} in etcd, which has room for "
                     "{}; raise etcd's quota",
                     human_bytes(needed), human_bytes(room)));
   return report(std::move(done));
@@ -332,7 +332,8 @@ Result<std::string> Receiver::keep_replaced() {
   const auto created = site_->call(
       {.operation = ControlOperation::kCreateSnapshot, .name = name, .volume = site_->volume().id});
   if (created || created.error() == Reason::kExists) return name;
-  return created.failure().context("cannot keep the copy's files, which --discard would give up");
+  return created.failure().context(
+      "cannot keep the replica's files, which --discard would give up");
 }
 
 Result<void> Receiver::apply(const wire::Begin& begin, std::uint64_t changes_bytes) {

@@ -35,7 +35,7 @@ Result<wire::Offer> Sender::make_offer() const {
       .name = site_.mount().description(),
       .used_blocks =
           static_cast<std::uint64_t>((shown ? shown->record.usage : site_.volume().usage).blocks)};
-  if (offer.from_copy && !shown) return invalid("the volume is a copy that has no files yet");
+  if (offer.from_copy && !shown) return invalid("the volume is a replica that has no files yet");
   for (const meta::SnapshotInfo& snapshot : site_.snapshots()) {
     const meta::ReplicaMark& mark = *snapshot.record.replica;
     offer.snapshots.push_back(mark.id);
@@ -55,7 +55,7 @@ Result<wire::Offer> Sender::negotiate(FrameKind kind, const wire::Open& open) {
   ETCFS_CHECK(channel_.write(FrameKind::kOffer, wire::encode(offer)));
   ETCFS_TRY(ready_, channel_.expect(FrameKind::kReady, wire::decode_ready));
   if (ready_.link == site_.volume().record.replica.copy_of)
-    return invalid("both volumes are copies of each other; promote one of them");
+    return invalid("both volumes are replicas of each other; promote one of them");
   return offer;
 }
 
@@ -76,7 +76,7 @@ Result<SendReport> Sender::run(const wire::Open& open, bool with_snapshots) {
       !find_snapshot(site_.snapshots(), ready_.shown))
     report_.warnings.emplace_back(
         "the destination runs release 0.3, which keeps the replaced files only as long as --keep "
-        "says; to save them, hold the copy's previous snapshot now");
+        "says; to save them, hold the replica's previous snapshot now");
   ETCFS_CHECK(adopt_base());
 
   if (const auto* partial = find_snapshot(site_.snapshots(), ready_.partial)) {
@@ -221,7 +221,7 @@ Result<void> Sender::transfer(const meta::SnapshotInfo& snapshot, std::uint64_t 
                    "); the next run starts a new one");
   }
   ETCFS_CHECK(stream);
-  ETCFS_CHECK(commit(*stream, "switching the copy"));
+  ETCFS_CHECK(commit(*stream, "switching the replica"));
 
   base_ = *opened;
   ready_.shown = mark.id;
@@ -255,13 +255,13 @@ Result<Snapshots> Sender::wanted_snapshots() {
 Result<void> Sender::carry_snapshots() {
   if (ready_.version < wire::kTakesFinish)
     return invalid(
-        "the copy is current, but the destination runs release 0.3, which lacks --snapshots");
-  ETCFS_TRY(const Snapshots wanted, wanted_snapshots().context("the copy is current"));
+        "the replica is current, but the destination runs release 0.3, which lacks --snapshots");
+  ETCFS_TRY(const Snapshots wanted, wanted_snapshots().context("the replica is current"));
   SnapshotRef base = base_;
   for (const meta::SnapshotInfo& snapshot : wanted) {
     if (!source_.check_not_removed({base.get()})) base = base_;
     ETCFS_TRY(base, carry(base, snapshot)
-                        .context("the copy is current, but lacks the snapshot " +
+                        .context("the replica is current, but lacks the snapshot " +
                                  in_quotes(snapshot.record.name)));
   }
   return {};
@@ -279,7 +279,7 @@ Result<SnapshotRef> Sender::carry(const SnapshotRef& base, const meta::SnapshotI
                                                 .scheduled_hour = snapshot.record.scheduled_hour})
                                         : opened.failure();
   if (stream) {
-    ETCFS_CHECK(commit(*stream, "adding a snapshot to the copy"));
+    ETCFS_CHECK(commit(*stream, "adding a snapshot to the replica"));
     report_.carried.push_back(snapshot.record.name);
     return opened;
   }
@@ -289,7 +289,7 @@ Result<SnapshotRef> Sender::carry(const SnapshotRef& base, const meta::SnapshotI
     ETCFS_CHECK(channel_.write(FrameKind::kSkip, {}));
     ETCFS_CHECK(await_done());
   }
-  report_.warnings.push_back(fmt::format("the copy lacks the snapshot {}: {}",
+  report_.warnings.push_back(fmt::format("the replica lacks the snapshot {}: {}",
                                          in_quotes(snapshot.record.name), stream.message()));
   return base;
 }

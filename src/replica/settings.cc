@@ -111,7 +111,7 @@ std::vector<std::string> apply_settings(Site& copy, const Settings& settings) {
   if (wanted == before) return {};
   if ((copy.features() & meta::kFeatureCopySettings) == 0)
     return {
-        "the copy does not get the volume's settings, because its filesystem lacks the feature "
+        "the replica does not get the volume's settings, because its filesystem lacks the feature "
         "'copy-settings'; run etcfsctl upgrade there"};
   std::vector<std::string> warnings;
   meta::SettingHashes applied = before;
@@ -121,8 +121,8 @@ std::vector<std::string> apply_settings(Site& copy, const Settings& settings) {
     if (done) applied[n] = wanted[n];
     if (done && !done->empty()) warnings.push_back(*done);
     if (!done)
-      warnings.push_back(fmt::format("the copy lacks the volume's {}: {}", kSettingGroups[n].name,
-                                     done.message()));
+      warnings.push_back(fmt::format("the replica lacks the volume's {}: {}",
+                                     kSettingGroups[n].name, done.message()));
   }
   const auto stored = copy.call({.operation = meta::ControlOperation::kSetCopy,
                                  .volume = copy.lineage(),

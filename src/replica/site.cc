@@ -54,7 +54,7 @@ Result<meta::ControlReply> Site::call(const meta::ControlRequest& request) {
     return Err(Reason::kBusy, reply.message + "; run the command again");
   if (reply.message == reason_text(Reason::kNoSpace))
     return Err(Reason::kNoSpace,
-               "the shared device has no room for a snapshot; older snapshots and backups may hold "
+               "the shared device has no room for a snapshot; older snapshots and backups may use "
                "space (see etcfsctl snapshot list)");
   for (const Reason reason : {Reason::kInvalid, Reason::kNotFound, Reason::kExists, Reason::kHeld})
     if (reply.error == reason_errno(reason)) return Err(reason, reply.message);

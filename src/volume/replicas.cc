@@ -57,7 +57,7 @@ Result<void> check_receive_limit(const meta::Volume& volume, std::uint64_t block
   const meta::CopySettings& copy = volume.copy;
   if (volume.replica.copy_of == 0 || copy.max_blocks == 0 || blocks <= copy.max_blocks) return {};
   return invalid(
-      fmt::format("the files take {}, which exceeds the copy's limit of {}; see "
+      fmt::format("the files take {}, which exceeds the replica's limit of {}; see "
                   "etcfsctl volume set --receive-limit",
                   human_bytes(blocks << kBlockShift), human_bytes(copy.max_blocks << kBlockShift)));
 }

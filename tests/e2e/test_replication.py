@@ -253,7 +253,7 @@ class Replication(TwoSites):
         self.replicate(volume, copy)
         replicated = everything(volume)
         (volume / "unreplicated").write_text("late")
-        self.refused("not a copy", "volume", "promote", volume)
+        self.refused("not a replica", "volume", "promote", volume)
         self.refused("promote this one", "volume", "replicate", copy, volume, "--reverse", "--force")
         self.assertEqual(100 * MIB, self.report("volume", "promote", copy)["limit_bytes"])
         self.assertEqual(replicated, everything(self.b / copy.name))

@@ -36,7 +36,7 @@ class Commander(Worker):
             self.advanced()
             self.progress.in_command = False
         self.log(f"{' '.join(map(str, args))}: {done.returncode} {done.stderr.strip()}")
-        if re.search("the copy lacks the snapshot .*: input/output error", done.stderr):  # only a warning
+        if re.search("the replica lacks the snapshot .*: input/output error", done.stderr):  # only a warning
             raise OSError(errno.ENXIO, f"etcfsctl {args[0]} {args[1]}: {done.stderr.strip()}")
         if done.returncode == 0:
             return done.stdout

@@ -287,9 +287,9 @@ void fix_copy(Draft& draft, VolumeId id, meta::Volume& copy, meta::Amount usage)
   const std::string path = draft.paths().of(Ino(id, 0));
   if (usage.inodes > 1) {
     copy.replica.copy_of = 0;
-    draft.report("corrected", path, "turn a copy that has files of its own into a volume");
+    draft.report("corrected", path, "turn a replica that has files of its own into a volume");
   } else if (!std::exchange(copy.read_only, true)) {
-    draft.report("corrected", path, "make the copy read-only");
+    draft.report("corrected", path, "make the replica read-only");
   }
 }
 

@@ -389,7 +389,7 @@ class BackupCommand {
     print_removals("removed", "kept");
     if (options_.keep == 0 && retention_.count() > 1)
       c_.out << retention_.count()
-             << " backups now hold space on the device; --keep N removes older ones\n";
+             << " backups now use space on the device; --keep N removes older ones\n";
   }
 
   const Context& c_;

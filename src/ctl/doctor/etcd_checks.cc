@@ -130,7 +130,7 @@ void check_promotion(const Context& context, std::uint64_t used, std::uint64_t q
   const std::uint64_t ceiling = quota / 10 * 8, room = ceiling - std::min(ceiling, used);
   checks.push_back(
       verdict("replicas", *needed <= room, kWarning,
-              fmt::format("the promotion of all copies needs {} in etcd, which has room for {}",
+              fmt::format("the promotion of all replicas needs {} in etcd, which has room for {}",
                           human_bytes(*needed), human_bytes(room)),
               "A promotion may fail. Raise --quota-backend-bytes and etcd-quota."));
 }

@@ -132,7 +132,9 @@ int arenas(const Context& context) {
 }  // namespace
 
 Verb arenas_verb() {
-  return {.name = "arenas", .help = "Show the owner and fill of each arena", .run = arenas};
+  return {.name = "arenas",
+          .help = "Show which node owns each arena (a part of the disk), and its use",
+          .run = arenas};
 }
 
 }  // namespace etcfs::ctl

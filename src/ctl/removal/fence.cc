@@ -207,7 +207,7 @@ int forget(const Context& context) {
 Verb fence_verb() {
   auto yes = std::make_shared<bool>();
   return {.name = "fence",
-          .help = "End a node's epoch, which frees its locks and starts the fence agents",
+          .help = "Expel a node: free its locks and start the fence agents",
           .options = {flag_option("--yes", *yes, "Do not ask before fencing a live node")},
           .operands = Operands::kNode,
           .run = [yes](const Context& context) { return fence(context, *yes); }};

@@ -118,7 +118,7 @@ class LinkCommand {
                          .live_only = true}));
     for (const meta::SnapshotInfo& snapshot : reply.snapshots)
       if (snapshot.record.name == name) return snapshot.id;
-    return invalid("the copy has no snapshot " + in_quotes(name));
+    return invalid("the replica has no snapshot " + in_quotes(name));
   }
 
   std::string report_end(const replica::Dropped& dropped) const {
@@ -168,8 +168,8 @@ namespace etcfs::ctl {
 Verb volume_promote_verb() {
   return replication::with_link_method(
       {.name = "promote",
-       .help = "Turn a replicated copy into a writable volume",
-       .positionals = {{"PATH", "The copy, or one of its snapshots"},
+       .help = "Turn a replica into a writable volume",
+       .positionals = {{"PATH", "The replica, or one of its snapshots"},
                        {"SNAPSHOT",
                         "Take the files of this snapshot (default: the newest transfer)",
                         /*optional=*/true}}},
@@ -179,7 +179,7 @@ Verb volume_promote_verb() {
 Verb volume_replicas_verb() {
   return replication::with_link_method(
       {.name = "replicas",
-       .help = "Show the replicated volumes and copies with their lag",
+       .help = "Show the replicated volumes and replicas with their lag",
        .positionals = {{"PATH", "A volume, or the mount point for all"}}},
       &replication::LinkCommand::list);
 }
@@ -188,11 +188,11 @@ Verb volume_unreplicate_verb() {
   const auto options = std::make_shared<replication::LinkOptions>();
   return replication::with_link_method(
       {.name = "unreplicate",
-       .help = "End a replication on this side, and give up the snapshots that it holds",
+       .help = "End a replication on this side, and give up the snapshots that it keeps",
        .options = {text_option("--peer", "PEER", options->peer,
                                "As 'volume replicas' shows it; needed if there are several"),
                    dry_run_option(options->dry_run)},
-       .positionals = {{"PATH", "The volume or the copy"}}},
+       .positionals = {{"PATH", "The volume or the replica"}}},
       &replication::LinkCommand::unreplicate, options);
 }
 

@@ -174,7 +174,7 @@ class ReplicateCommand {
     for (const std::string& name : sent.carried)
       out << (dry ? "would send" : "sent") << " the snapshot " << escape_controls(name) << '\n';
     for (const std::string& name : sent.removed)
-      out << removed << " the copy's snapshot " << escape_controls(name) << '\n';
+      out << removed << " the replica's snapshot " << escape_controls(name) << '\n';
     for (const std::string& name : sent.removed_here)
       out << removed << " the received snapshot " << escape_controls(name) << '\n';
   }
@@ -254,7 +254,7 @@ int receive(const Common& common, Nanos idle_timeout, std::ostream& err) {
 // The systemd unit passes "unchanged" unless KEEP is set.
 Option keep_option(meta::replication::Open& open) {
   Option option = count_option("--keep", open.keep,
-                               "Number of received snapshots that the copy keeps from now on "
+                               "Number of received snapshots that the replica keeps from now on "
                                "(default: unchanged, at first 2)");
   option.set = [&open, set = option.set](const std::string& text) {
     open.keep_given = text != "unchanged";
@@ -291,24 +291,24 @@ Verb volume_replicate_verb() {
   const auto options = std::make_shared<replication::ReplicateOptions>();
   meta::replication::Open& open = options->open;
   return {.name = "replicate",
-          .help = "Create or update a read-only copy of a volume, usually on another filesystem",
+          .help = "Create or update a read-only replica of a volume, usually on another filesystem",
           .options = replication::with_session(
               *options,
               {replication::keep_option(open),
                flag_option("--snapshots", options->snapshots,
-                           "Also send the volume's own snapshots that the copy lacks"),
+                           "Also send the volume's own snapshots that the replica lacks"),
                dry_run_option(options->dry_run),
                flag_option("--reverse", open.reverse,
-                           "Turn the former source of this promoted volume into its copy"),
+                           "Turn the former source of this promoted volume into its replica"),
                flag_option("--force", open.force,
                            "With --reverse: even if the destination was promoted more recently"),
                flag_option("--discard", open.discard,
                            "With --reverse or --full: keep no snapshot of the replaced files"),
                flag_option("--yes", options->yes, "Do not ask before --discard"),
                flag_option("--full", open.full,
-                           "Send everything, even to the copy of another volume")}),
+                           "Send everything, even to the replica of another volume")}),
           .positionals = {{.name = "PATH", .help = "The volume", .selects_mount = true},
-                          {"DESTINATION", "The path of the copy, on the destination's host"}},
+                          {"DESTINATION", "The path of the replica, on the destination's host"}},
           .run = [options](const Context& context) {
             return replication::ReplicateCommand(*options, context).run();
           }};
@@ -316,17 +316,19 @@ Verb volume_replicate_verb() {
 
 Verb volume_repair_verb() {
   const auto options = std::make_shared<replication::RepairOptions>();
-  return {.name = "repair",
-          .help = "Restore damaged blocks of a volume from its copy, or of a copy from its source",
-          .options = replication::with_session(
-              *options, {flag_option("--all", options->repair.all,
-                                     "Read all files, not only those that the scrubber lists"),
-                         dry_run_option(options->repair.dry_run)}),
-          .positionals = {{.name = "PATH", .help = "The damaged volume", .selects_mount = true},
-                          {"OTHER", "The path of its copy or source, on that one's host"}},
-          .run = [options](const Context& context) {
-            return replication::repair_volume(*options, context);
-          }};
+  return {
+      .name = "repair",
+      .help =
+          "Restore damaged blocks of a volume from its replica, or of a replica from its source",
+      .options = replication::with_session(
+          *options, {flag_option("--all", options->repair.all,
+                                 "Read all files, not only those that the scrubber lists"),
+                     dry_run_option(options->repair.dry_run)}),
+      .positionals = {{.name = "PATH", .help = "The damaged volume", .selects_mount = true},
+                      {"OTHER", "The path of its replica or source, on that one's host"}},
+      .run = [options](const Context& context) {
+        return replication::repair_volume(*options, context);
+      }};
 }
 
 Verb volume_receive_verb() {

@@ -65,7 +65,7 @@ Verb evacuate_verb() {
   };
   return {
       .name = "evacuate",
-      .help = "Move the data out of arenas that hold little, to consolidate free space",
+      .help = "Join scattered free space by moving data out of almost empty arenas",
       .options = {{"--used", "PERCENT", "Empty the arenas that are at most so full (default: 25)",
                    set_percent},
                   move_rate_option(options->rate_bytes)},
@@ -78,13 +78,12 @@ Verb evacuate_verb() {
 }
 
 Verb trim_verb() {
-  return silent_verb("trim", "Discard free space, through a mount here that has --discard", trim);
+  return silent_verb("trim", "Tell the disk which space is free; needs a mount here with --discard",
+                     trim);
 }
 
 Verb sync_verb() {
-  return silent_verb(
-      "sync", "Wait until all changes made through a mount here are on the device and in etcd",
-      sync_mount);
+  return silent_verb("sync", "Wait until all changes through a mount here are durable", sync_mount);
 }
 
 }  // namespace etcfs::ctl

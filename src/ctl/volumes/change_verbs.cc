@@ -168,7 +168,7 @@ class ChangeCommand {
   int report_dry_rollback(const MountedSnapshot& target, const meta::VolumeInfo& volume) {
     const meta::Volume& record = volume.record;
     if (record.replica.copy_of != 0)
-      return fail(err_, "the volume is the copy of another; promote it first");
+      return fail(err_, "the volume is the replica of another; promote it first");
     if (const auto free = meta::check_not_held(record); !free && arguments_.discard)
       return fail(err_, free.message());
     const std::string where = path_of(target.mountpoint, volume);

@@ -170,7 +170,7 @@ std::string error_text(const meta::ControlRequest& request, const meta::ControlR
   if (reply.error == ECONNRESET) return reply.message + "; " + next_step(request);
   if (request.operation == Operation::kCreateSnapshot && is_device_full(reply))
     return fmt::format(
-        "the shared device has no room for the snapshot{}; older snapshots and backups may hold "
+        "the shared device has no room for the snapshot{}; older snapshots and backups may use "
         "space (see etcfsctl snapshot list)",
         request.temporary ? " that this command needs" : "");
   return reply.message;
@@ -224,13 +224,14 @@ std::vector<Option> limit_options(Limits& limits, const std::string& default_tex
 }
 
 std::vector<Option> copy_options(Limits& limits) {
-  return {{"--min-keep", "N",
-           "A copy keeps so many received snapshots whatever its sender says, or 'none' (default: "
-           "unchanged)",
-           limit_setter(limits.min_keep, parse_typed_count, 1, "an absolute count")},
-          size_option("--receive-limit",
-                      "A copy refuses a volume with more file data, or 'none' (default: unchanged)",
-                      limits, limits.receive_blocks)};
+  return {
+      {"--min-keep", "N",
+       "A replica keeps so many received snapshots whatever its sender says, or 'none' (default: "
+       "unchanged)",
+       limit_setter(limits.min_keep, parse_typed_count, 1, "an absolute count")},
+      size_option("--receive-limit",
+                  "A replica refuses a volume with more file data, or 'none' (default: unchanged)",
+                  limits, limits.receive_blocks)};
 }
 
 Option overwrite_option(Limits& limits, const std::string& default_text) {

@@ -322,7 +322,7 @@ Verb snapshot_verb() {
   verb.sub_verbs.push_back(create_snapshot_verb());
   verb.sub_verbs.push_back(
       {.name = "list",
-       .help = "List snapshots with the space that they hold",
+       .help = "List snapshots with the space that they use",
        .positionals = {{"PATH", "A volume or a snapshot; or the mount point, for all snapshots"},
                        {"NAME", "Show only snapshots of this name", /*optional=*/true}},
        .normalize = accept_snapshot_path,

@@ -190,7 +190,7 @@ class VolumeCommand {
     if (Json json; common_.json)
       out_ << describe(json.begin_object(), where, volume).end().text();
     else
-      out_ << fmt::format("the copy {} {}\n", escape_controls(where),
+      out_ << fmt::format("the replica {} {}\n", escape_controls(where),
                           copy_settings_text(volume.record.copy));
     return 0;
   }

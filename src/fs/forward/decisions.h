@@ -41,7 +41,7 @@ inline const char* text_of(Cause cause) {
     case Cause::kDeclined:
       return "another node has declined to forward its operations";
     case Cause::kSlow:
-      return "the lock or the device has kept the serving node waiting";
+      return "the lock or the device has kept the node waiting";
     case Cause::kPrivateFile:
       return "the node has a large file open that no other node uses";
     case Cause::kOpenDirectory:

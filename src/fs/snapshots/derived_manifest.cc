@@ -46,7 +46,7 @@ Result<void> DerivedManifest::check_unchanged(const meta::Volume& volume) const 
   ETCFS_TRY(const auto newest, volume::newest_of_link(catalog_, volume.lineage_of(request_.volume),
                                                       request_.replica->link, at_));
   if ((newest ? newest->id : SnapshotId{}) == request_.newest) return {};
-  return Err(Reason::kBusy, "another transfer has changed the copy; try again");
+  return Err(Reason::kBusy, "another transfer has changed the replica; try again");
 }
 
 Result<void> DerivedManifest::open_base(const meta::SnapshotInfo& base) {

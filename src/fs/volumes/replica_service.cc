@@ -106,9 +106,9 @@ Result<void> ReplicaService::end_sending(SnapshotId id, std::int64_t taken) cons
 Result<void> ReplicaService::set_copy(const meta::ControlRequest& request, Task& task,
                                       meta::ControlReply& reply) const {
   if (std::max(request.keep, request.min_keep).value_or(0) > meta::kMaxKeep)
-    return invalid(fmt::format("a copy keeps at most {} snapshots", meta::kMaxKeep));
+    return invalid(fmt::format("a replica keeps at most {} snapshots", meta::kMaxKeep));
   const auto edit = [&request](VolumeId, meta::Volume& record, meta::Txn&) -> Result<void> {
-    if (record.replica.copy_of == 0) return invalid("the volume is not a copy");
+    if (record.replica.copy_of == 0) return invalid("the volume is not a replica");
     meta::CopySettings& copy = record.copy;
     copy = {request.keep.value_or(copy.keep), request.min_keep.value_or(copy.min_keep),
             request.max_blocks.value_or(copy.max_blocks), request.applied.value_or(copy.applied)};
@@ -123,14 +123,14 @@ Result<void> ReplicaService::set_copy(const meta::ControlRequest& request, Task&
 // While the record is locked, a transfer can only end if its intent exists already.
 Result<meta::SnapshotInfo> ReplicaService::settled_content(VolumeId id, const meta::Volume& record,
                                                            Task& task) const {
-  if (record.replica.copy_of == 0) return invalid("the volume is not a copy");
+  if (record.replica.copy_of == 0) return invalid("the volume is not a replica");
   for (;; rt::sleep_for(kSwitchPollInterval)) {
     ETCFS_TRY(const auto intent, d_.board.read(JobKind::kCreate, {}));
     if (!intent || intent->record.volume != id) break;
     ETCFS_CHECK(task.wait_for(snapshot_in_progress(intent->record)));
   }
   ETCFS_TRY(auto shown, volume::shown_snapshot(d_.catalog, id, record));
-  if (!shown) return invalid("the copy has no files, because no transfer to it has ended");
+  if (!shown) return invalid("the replica has no files, because no transfer to it has ended");
   return std::move(*shown);
 }
 
@@ -138,7 +138,7 @@ Result<meta::SnapshotInfo> ReplicaService::own_snapshot(VolumeId lineage, Snapsh
   auto stored = d_.catalog.snapshot(id);
   if (!stored && stored.error() != Reason::kNotFound) return stored.error();
   if (!stored || stored->record.removed || stored->record.volume != lineage)
-    return Err(Reason::kNotFound, "the copy has no such snapshot");
+    return Err(Reason::kNotFound, "the replica has no such snapshot");
   return meta::SnapshotInfo{id, std::move(stored->record)};
 }
 
@@ -171,9 +171,9 @@ Result<void> ReplicaService::promote(VolumeId id, std::optional<SnapshotId> chos
     if (switched) continue;
     if (!done && done.error() == Reason::kCorrupt)
       return Err(Reason::kCorrupt, "the snapshot " + in_quotes(origin.record.name) +
-                                       " is damaged; name another one of the copy's .snapshots");
+                                       " is damaged; name another one of the replica's .snapshots");
     ETCFS_CHECK(done);
-    ETCFS_LOG_INFO("copy promoted", log::field("name", in_quotes(copy.record.name)),
+    ETCFS_LOG_INFO("replica promoted", log::field("name", in_quotes(copy.record.name)),
                    log::field("snapshot", in_quotes(origin.record.name)));
     reply.snapshots = {origin};
     return {};

@@ -161,7 +161,7 @@ Result<VolumeEditor::Edited> SnapshotScheduler::set(const meta::ControlRequest& 
   if (!applied && applied.error() != Reason::kNotFound)
     reply.message = "the schedule is stored, but could not be applied now: " + applied.message();
   else if (edited.record.schedule.active() && !follows_schedule(edited.record))
-    reply.message = "the volume is a copy, so its schedule pauses until it is promoted";
+    reply.message = "the volume is a replica, so its schedule pauses until it is promoted";
   return edited;
 }
 

@@ -31,7 +31,7 @@ Result<VolumeEditor::Edited> VolumeChanges::set_read_only(VolumeId id, bool read
                                                           Task& task) const {
   const auto edit = [&](VolumeId now, meta::Volume& record, meta::Txn& txn) -> Result<void> {
     if (record.replica.copy_of != 0 && !read_only)
-      return invalid("the volume is the copy of another; promote it to make it writable");
+      return invalid("the volume is the replica of another; promote it to make it writable");
     record.read_only = read_only;
     return more ? more(now, record, txn) : Result<void>();
   };

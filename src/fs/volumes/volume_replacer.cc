@@ -58,7 +58,7 @@ Result<void> VolumeReplacer::roll_back(const meta::ControlRequest& request, Task
                                        meta::ControlReply& reply) const {
   const auto adjust = [&](VolumeId id, meta::Volume& record) -> Result<void> {
     if (record.replica.copy_of != 0)
-      return invalid("the volume is the copy of another; promote it first");
+      return invalid("the volume is the replica of another; promote it first");
     const auto snapshot = d_.catalog.snapshot(request.snapshot);
     if (snapshot ? snapshot->record.removed : snapshot.error() == Reason::kNotFound)
       return Err(Reason::kNotFound, "the snapshot does not exist");
