@@ -10,6 +10,9 @@ import pathlib
 
 import testbed
 from ctl_case import CtlCase
+from test_checksums import DAMAGED, Damage
+from test_dump import overwrite
+from test_replication import everything
 from testbed import stored_filesystem
 from testbed.workers import opened
 
@@ -31,12 +34,22 @@ class StoredCase(CtlCase):
     def stored(self, name):
         return json.loads((self.bed.dir / "volumes.json").read_text())[name]
 
-    def assert_listing(self, top, kind):
+    def assert_rows(self, expected, found, ignored=frozenset()):
         """A later release may add fields."""
-        expected, found = self.stored(kind + "s"), stored_filesystem.listing(top, kind)
         self.assertEqual(sorted(expected), sorted(found))
         for key, row in expected.items():
-            self.assertEqual(row, {field: found[key][field] for field in row})
+            self.assertEqual(*({field: one[field] for field in row.keys() - ignored} for one in (row, found[key])))
+
+    def assert_listing(self, top, kind):
+        self.assert_rows(self.stored(kind + "s"), stored_filesystem.listing(top, kind))
+
+    def count_until_refused(self, change):
+        for count in itertools.count():
+            try:
+                change(count)
+            except OSError as error:
+                self.assertEqual(errno.EDQUOT, error.errno)
+                return count
 
 
 @testbed.etcfs_only
@@ -107,14 +120,6 @@ class Redirect2(Redirect1):
         self.assertEqual(2, len(trees := self.stored("trees")))
         for path, tree in trees.items():
             self.assert_tree(tree, top / path, stored_filesystem.renumbered)  # st_ino in a snapshot is not stored
-
-    def count_until_refused(self, change):
-        for count in itertools.count():
-            try:
-                change(count)
-            except OSError as error:
-                self.assertEqual(errno.EDQUOT, error.errno)
-                return count
 
     def assert_room(self, name):
         """The volume accepts exactly what it had room for. Afterwards it is as before, but for its root's times."""
@@ -240,6 +245,155 @@ class Files2(StoredCase):
 
 class Files3(Files2):
     mkfs_args = ("0.3.0",)
+
+
+@testbed.etcfs_only
+class Features3(StoredCase, Damage):
+    """What stored/features.py has made: one directory for use before the upgrade, and one for use after it."""
+
+    nodes = ("a",)
+    mkfs_args = ("0.3.0", "features")
+
+    @classmethod
+    def set_up_nodes(cls, bed):
+        bed.start_etcd()
+        cls.manifest = stored_filesystem.restore(bed, ARCHIVES / f"{'-'.join(cls.mkfs_args)}.tar.xz")
+
+    def setUp(self):
+        self.assertLessEqual({"ownlimit", "ownmark", "ownquota", "chain", "lineage", "lock"},
+                             stored_filesystem.record_kinds(self.bed))
+        self.check()
+        self.bed.mount("a", *stored_filesystem.MOUNT_ARGS, "--scrub-interval", "0")  # it would see the damage
+
+    def assert_report(self, expected, *words, ignored=frozenset()):
+        found, = (value for value in stored_filesystem.report(self.a, *words).values() if isinstance(value, list))
+        self.assert_rows(dict(enumerate(expected)), dict(enumerate(found)), ignored)
+
+    def assert_snapshot(self, path):
+        self.assert_tree(self.stored("trees")[str(path.relative_to(self.a))], path, stored_filesystem.renumbered)
+
+    def assert_schedule_goes_on(self, top):
+        """The mount takes the snapshot that is due. Of the two stored ones, only the held one stays."""
+        volume = top / "scheduled"
+        held, expired = sorted(pathlib.Path(path).name for path in self.stored("trees")
+                               if (self.a / path).is_relative_to(volume))
+        self.eventually([(True, False), (False, True)],
+                        lambda: [(name == held, name > expired) for name in self.snapshots(volume)])
+
+    def assert_as_stored(self):
+        def without_numbers_of_replicas(manifest):
+            numbers = stored_filesystem.renumbered(manifest)
+            return {path: numbers[path] if {"replica", "partial"} & set(path.split("/")) else entry
+                    for path, entry in manifest.items()}
+
+        def lasting(snapshots):
+            return {key: row for key, row in snapshots.items() if row["holds"] or not row["scheduled"]}
+
+        self.assert_tree(self.manifest, self.a, without_numbers_of_replicas)
+        self.assert_listing(self.a, "volume")
+        snapshots = lasting(self.stored("snapshots"))
+        self.assert_rows(snapshots, lasting(stored_filesystem.listing(self.a, "snapshot")))
+        for row in snapshots.values():
+            self.assert_snapshot(self.a / row["path"])
+        self.assert_report(self.stored("holds"), "hold", "list", self.a)
+        self.assert_report(self.stored("replicas"), "volume", "replicas", self.a, ignored={"lag_seconds"})
+
+    def use_checksums(self, top):
+        self.expect_error("a", DAMAGED)
+        for name, block in (("in-record", 3), ("in-block", 70)):
+            data = (path := top / "sums" / name).read_bytes()
+            place = self.flip(path, block)
+            for damaged in (path, top / "sums/.snapshots/s" / name):
+                self.assertEqual([block], self.bad_blocks(damaged, data, os.O_DIRECT), damaged)
+            self.flip_block(place)
+
+    def use_holds(self, top):
+        remove = "volume", "remove", "--yes", "--force"
+        self.refused("volume 'held' is protected by the hold 'production'", *remove, top / "held")
+        for words in ((*remove, top / "has-held"), ("snapshot", "remove", top / "has-held", "s")):
+            self.refused("snapshot 's' is protected by the holds 'audit', 'case 7'", *words)
+        self.ctl("hold", "release", top / "held", "production")
+        self.ctl(*remove, top / "held")
+
+    def use_quotas(self, top):
+        volume, owners = top / "owners", self.stored("owners")[top.name]
+        self.assert_report(owners, "quota", "report", volume, ignored={"name"})
+        user, group = (owner for owner in owners if owner["limit_bytes"])
+        for owner, ids in ((user, (user["id"], -1)), (group, (-1, group["id"]))):
+            def give_a_file(number):
+                os.mkfifo(path := volume / f"{owner['kind']}{number}")
+                os.chown(path, *ids)
+
+            with opened(volume / owner["kind"], os.O_WRONLY | os.O_APPEND) as fd:
+                blocks = self.count_until_refused(lambda _: os.write(fd, bytes(BLOCK)))
+            self.assertEqual((owner["limit_bytes"] - owner["used_bytes"], owner["limit_inodes"] - owner["used_inodes"]),
+                             (blocks * BLOCK, self.count_until_refused(give_a_file)))
+
+    def use_rollback(self, top):
+        """The volume borrows the blocks of its origin, and outlives it."""
+        volume = top / "rolled-back"
+        content = bytearray((volume / "changed").read_bytes())
+        content[100_000:106_000] = os.urandom(6000)
+        overwrite(volume / "changed", 100_000, content[100_000:106_000])
+        self.assert_snapshot(volume / ".snapshots/origin")
+        self.ctl("snapshot", "remove", volume, "origin")
+        self.assertEqual([], self.bad_blocks(volume / "changed", content, os.O_DIRECT))
+        self.assert_snapshot(volume / ".snapshots/undone")
+
+    def use_replica(self, top):
+        source, replica = top / "source", top / "replica"
+        history = self.snapshots(replica)
+        self.assert_errno(errno.EROFS, (replica / "new").touch)
+        overwrite(source / "changed", 2 * BLOCK, os.urandom(BLOCK))
+        sent = self.replicate(source, replica)
+        self.assertEqual((self.shown(replica), BLOCK), (sent["since"], sent["data_bytes"]))
+        self.assertEqual(sorted([*history[1:], sent["snapshot"]]), self.snapshots(replica))  # as --keep 3 has left it
+        self.assertEqual(files := everything(source), everything(replica))
+        promoted = self.report("volume", "promote", replica)
+        self.assertEqual((8 << 20, 50, files), (promoted["limit_bytes"], promoted["limit_inodes"], everything(replica)))
+        (replica / "new").write_text("writable")
+
+    def shown(self, replica):
+        link, = (link for link in self.stored("replicas") if self.a / link["path"] == replica)
+        return link["snapshot"]
+
+    def resume_transfer(self, top):
+        source, replica = top / "interrupted", top / "partial"
+        volume, = (row for row in self.stored("volumes").values() if self.a / row["path"] == replica)
+        staged = self.manifest[f".etcfs-replication/{volume['lineage']:010x}"]["size"]
+        sent = self.replicate(source, replica)
+        self.assertEqual((staged, self.shown(replica)), (sent["resumed_bytes"], sent["since"]))
+        self.assertLess(sent["sent_bytes"], (source / "large").stat().st_size * 2 // 3)
+        self.assertEqual(everything(source), everything(replica))
+
+    def use(self, top):
+        for step in (self.use_checksums, self.use_holds, self.use_quotas, self.use_rollback, self.use_replica,
+                     self.resume_transfer):
+            with self.subTest(f"{step.__name__} {top.name} the upgrade"):
+                step(top)
+
+    def follow_the_upgrade_steps(self, top):
+        """They convert the checksums, and keep the owners at their limits."""
+        files = {path: path.read_bytes() for path in (top / "sums").iterdir()}
+        report = self.report("checksum", "add", top / "sums")
+        self.assertEqual((0, 106 * BLOCK), (report["added_bytes"], report["converted_bytes"]))
+        for path, data in files.items():
+            self.assertEqual([], self.bad_blocks(path, data, os.O_DIRECT))
+        self.ctl("quota", "recount", top / "owners")
+        for name in ("user", "group"):
+            self.assert_errno(errno.EDQUOT, overwrite, top / "owners" / name, 1 << 20, b"x")
+
+    def test_read_and_use(self):
+        before, after = self.a / "before", self.a / "after"
+        for top in (before, after):
+            self.assert_schedule_goes_on(top)
+        self.assert_as_stored()
+        self.use(before)
+        self.assertIn("xxh3", self.report("upgrade", self.a)["features"])
+        self.use(after)
+        self.follow_the_upgrade_steps(after)
+        self.ctl("scrub", "start", self.a, "--wait", "--rate", "0", "--data-rate", "0")
+        self.bed.umount("a")
 
 
 if __name__ == "__main__":

@@ -90,6 +90,12 @@ def dumped_part(manifest: Manifest) -> Manifest:
     return {path: {**entry, "ctime_ns": None} for path, entry in renumbered(manifest).items()}
 
 
+def report(top: Path, *words: object) -> dict[str, Any]:
+    """The output of etcfsctl, with paths that begin at the mount point `top`."""
+    reply: dict[str, Any] = json.loads(run([bin_dir() / "etcfsctl", *words, "--json"]).stdout.replace(f"{top}/", ""))
+    return reply
+
+
 def listing(top: Path, kind: str) -> dict[str, dict[str, Any]]:
     """All volumes or snapshots by ID, with paths that do not depend on the mount point."""
     reply = run([bin_dir() / "etcfsctl", kind, "list", top, "--json"]).stdout

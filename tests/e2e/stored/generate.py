@@ -3,35 +3,29 @@
 
     ETCFS_BIN=DIRECTORY tests/e2e/stored/generate.py VERSION
 
-DIRECTORY holds the programs of that release; ./dev lists the commits. An existing archive is never replaced. From 0.2.0
+DIRECTORY holds the programs of that release; ./dev lists the commits. An existing file is never replaced. From 0.2.0
 on, an archive also has volumes, snapshots, clones, two dumps, a backup file, and volumes.json, which describes them.
+From 0.3.0 on, a third archive has what features.py stores.
 """
 
 import contextlib
 import fcntl
+import functools
 import json
 import os
 import stat
 import sys
 from pathlib import Path
-from typing import Any
+from typing import Callable
 
+import features
 import testbed
+from common import BLOCK, MIB, describe_volumes, etcfsctl, write
 from testbed import stored_filesystem
 from testbed.workers import opened
 
 HERE = Path(__file__).resolve().parent
-BLOCK, MIB = 4096, 1 << 20
 DEVICE_MIB = 136  # the last arena is partial
-
-
-def write(path: Path, offset: int, size: int) -> None:
-    """Writes and syncs data that compresses well, but in which no two blocks are equal."""
-    with opened(path, os.O_WRONLY | os.O_CREAT) as fd:
-        label = f"{os.fstat(fd).st_ino}:{offset}:{size}"
-        data = b"".join((f"{label}:{at}\n".encode() * BLOCK)[:BLOCK] for at in range(0, size, BLOCK))
-        assert os.pwrite(fd, data[:size], offset) == size
-        os.fsync(fd)
 
 
 def create_data(top: Path) -> None:
@@ -95,10 +89,6 @@ def create_attributes(top: Path) -> None:
         os.setxattr(top / "xattrs", name, value)
     os.setxattr(top, "user.directory", b"d")
     os.setxattr(top / "symlink", "trusted.symlink", b"l", follow_symlinks=False)
-
-
-def etcfsctl(*args: object) -> None:
-    testbed.run([testbed.bin_dir() / "etcfsctl", *args])
 
 
 def create_volume_files(top: Path) -> None:
@@ -170,14 +160,6 @@ def create_volumes(bed: testbed.Testbed, top: Path) -> stored_filesystem.Manifes
     return backed_up
 
 
-def describe_volumes(top: Path) -> dict[str, Any]:
-    etcfsctl("sync", top)
-    volumes, snapshots = (stored_filesystem.listing(top, kind) for kind in ("volume", "snapshot"))
-    return {"volumes": volumes, "snapshots": snapshots,
-            "trees": {row["path"]: stored_filesystem.manifest_of(top / row["path"])
-                      for row in snapshots.values() if row["path"]}}
-
-
 def save_metrics(bed: testbed.Testbed, path: Path) -> None:
     """Writes the types and series of a new node's page, without the values."""
     bed.start_etcd()
@@ -189,7 +171,7 @@ def save_metrics(bed: testbed.Testbed, path: Path) -> None:
     path.write_text("".join(f"{line}\n" for line in lines))
 
 
-def generate(bed: testbed.Testbed, mode: str, archive: Path, with_volumes: bool) -> None:
+def generate(bed: testbed.Testbed, archive: Path, mode: str, with_volumes: bool) -> None:
     bed.start_etcd()
     bed.make_device(f"{DEVICE_MIB}M")
     bed.mkfs("--overwrite", mode)
@@ -230,15 +212,20 @@ def generate(bed: testbed.Testbed, mode: str, archive: Path, with_volumes: bool)
 def main() -> None:
     if len(sys.argv) != 2 or sys.argv[1].startswith("-"):
         sys.exit(__doc__)
+    version = sys.argv[1]
+    makers: dict[str, Callable[[testbed.Testbed, Path], None]] = {
+        f"{mode}.tar.xz": functools.partial(generate, mode=mode, with_volumes=version != "0.1.0")
+        for mode in ("redirect", "in-place")}
+    makers["metrics.txt"] = save_metrics
+    if version not in ("0.1.0", "0.2.0"):
+        makers["features.tar.xz"] = features.generate
     testbed.isolate_mounts()
-    for mode in ("redirect", "in-place"):
-        archive = HERE / f"{sys.argv[1]}-{mode}.tar.xz"
-        if archive.exists():
-            sys.exit(f"{archive} exists")
+    for name, make in makers.items():
+        if (path := HERE / f"{version}-{name}").exists():
+            print(f"{path.name} exists, and stays as it is")
+            continue
         with testbed.Testbed.temporary(deadline_s=300) as bed:
-            generate(bed, mode, archive, with_volumes=sys.argv[1] != "0.1.0")
-    with testbed.Testbed.temporary(deadline_s=300) as bed:
-        save_metrics(bed, HERE / f"{sys.argv[1]}-metrics.txt")
+            make(bed, path)
 
 
 if __name__ == "__main__":
