@@ -5,7 +5,6 @@ import concurrent.futures
 import errno
 import fcntl
 import itertools
-import json
 import os
 import random
 import shutil
@@ -14,8 +13,13 @@ import subprocess
 import sys
 import threading
 
+import mixed_case
 import testbed
 from ctl_case import CtlCase
+from mixed_case import MixedCase, receiver
+from test_checksums import DAMAGED, Damage
+from test_dump import overwrite
+from test_replication import everything
 from testbed import stored_filesystem
 from testbed.stored_filesystem import dumped_part, manifest_of
 from testbed.workers import opened, together
@@ -31,7 +35,7 @@ with open(sys.argv[1]) as lock:
 
 
 def fill(path):
-    with opened(path, os.O_WRONLY | os.O_CREAT) as fd:
+    with opened(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND) as fd:
         try:
             while True:
                 os.write(fd, b"x" * BLOCK)
@@ -86,21 +90,20 @@ class Fence(CtlCase):
         self.assertEqual([-signal.SIGKILL] * 2, [holder.wait(60) for holder in holders])
 
 
-class Volumes(CtlCase):
-    """For releases from 0.2.0 on. Each etcfsctl also talks to the other version's daemon, as during an upgrade."""
+class BothVersions(MixedCase):
+    """Each etcfsctl also talks to the other version's daemon, as during an upgrade."""
 
     nodes = ("a", "b")
     device_size = "256M"
-
-    def command(self, version, *args):
-        """Runs the etcfsctl that belongs to the node `version`."""
-        program = (testbed.release_bin_dir(version) or testbed.bin_dir()) / "etcfsctl"
-        return testbed.run([program, *args]).stdout
 
     def combinations(self):
         """Yields two versions of etcfsctl, and two mounts."""
         for programs, nodes in itertools.product(("ab", "ba"), repeat=2):
             yield *programs, *map(self.bed.mountpoint, nodes)
+
+
+class Volumes(BothVersions):
+    """For releases from 0.2.0 on."""
 
     def tearDown(self):
         for snapshot in stored_filesystem.listing(self.a, "snapshot").values():
@@ -125,7 +128,7 @@ class Volumes(CtlCase):
                 self.assertEqual(errno.EDQUOT, refusal.exception.errno)
                 testbed.syncfs(top)
             for version, top in ((one, there), (other, here)):
-                volume, = json.loads(self.command(version, "volume", "list", top, name, "--json"))["volumes"]
+                volume, = self.report_of(version, "volume", "list", top, name)["volumes"]
                 self.assertEqual((2 * MIB, 12), (volume["used_bytes"], volume["used_inodes"]))
 
     def test_snapshots_clones_and_dumps(self):
@@ -168,6 +171,169 @@ class Volumes(CtlCase):
                 self.assertEqual(expected, manifest_of(copy.mount(node) / "v"))
             self.assertEqual([], testbed.finish(copy))
         shutil.rmtree(directory)
+
+
+class Features(BothVersions, Damage):
+    """For releases from 0.3.0 on."""
+
+    def setUp(self):
+        self.addCleanup(self.remove_all, self.a)
+        for version in self.nodes:
+            self.addCleanup(self.command, version, "check", self.a)
+
+    def volumes(self):
+        """Like combinations(), with a new volume's path on each mount."""
+        for i, (one, other, here, there) in enumerate(self.combinations()):
+            self.command(one, "volume", "create", here / f"v{i}")
+            yield one, other, here / f"v{i}", there / f"v{i}"
+
+    def test_each_node_verifies_the_checksums_of_the_other(self):
+        for writer, reader in itertools.permutations((self.a, self.b)):
+            self.expect_error(reader.name, DAMAGED)
+            self.ctl("volume", "create", volume := writer / f"of-{writer.name}")
+            for name, size, block in (("in-record", 5 * BLOCK + 200, 3), ("in-block", 5 * MIB, 1100)):
+                (volume / name).write_bytes(data := bytearray(os.urandom(size)))
+                data[BLOCK:BLOCK + 100] = os.urandom(100)
+                overwrite(seen := reader / volume.name / name, BLOCK, data[BLOCK:BLOCK + 100])
+                self.ctl("snapshot", "create", volume, name)
+                self.assertEqual([], self.bad_blocks(volume / name, data, os.O_DIRECT))
+                place = self.flip(seen, block)
+                for path in (seen, seen.parent / ".snapshots" / name / name):
+                    self.assertEqual([block], self.bad_blocks(path, data, os.O_DIRECT), path)
+                self.flip_block(place)
+
+    def test_holds(self):
+        for one, other, here, there in self.volumes():
+            self.command(one, "snapshot", "create", here, "s")
+            for held, removal in ((".", ("volume", "remove", there, "--yes", "--force")),
+                                  (".snapshots/s", ("snapshot", "remove", there, "s"))):
+                self.command(one, "hold", "place", here / held, "audit")
+                self.assertEqual(["audit"], [h["tag"] for h in self.report_of(other, "hold", "list", there)["holds"]])
+                self.refused_by(other, "is protected by the hold 'audit'", *removal)
+                self.command(other, "hold", "release", there / held, "audit")
+            self.command(one, "snapshot", "remove", here, "s")
+
+    def test_schedules(self):
+        for one, other, here, there in self.volumes():
+            (there / "file").write_text("text")
+            self.command(one, "snapshot", "schedule", here, "--weekly", 2)
+            self.command(other, "snapshot", "schedule", there, "--daily", 3)
+            row, = self.report_of(one, "snapshot", "schedule", here)["schedules"]
+            self.assertEqual((0, 3, 2), (row["hourly"], row["daily"], row["weekly"]))
+            self.assertEqual({"text"}, {path.read_text() for path in there.glob(".snapshots/auto-*/file")})
+            self.command(one, "snapshot", "schedule", here, "--off")
+            self.assertEqual([], self.report_of(other, "snapshot", "schedule", there.parent)["schedules"])
+
+    def test_both_nodes_share_the_quotas_of_owners(self):
+        for one, other, here, there in self.volumes():
+            for kind, ids in (("user", (61001, -1)), ("group", (-1, 61500))):
+                files = [top / f"{kind}-{top.parent.name}" for top in (here, there)]
+                for path in files:
+                    path.write_bytes(bytes(BLOCK))
+                    os.chown(path, *ids)
+                owner = f"--{kind}", max(ids)
+                for version, top, limit in ((one, here, MIB), (other, there, 2 * MIB)):
+                    self.command(version, "quota", "set", top, *owner, "--size", limit, "--inodes", 2)
+                    together(*((path.name, fill, path) for path in files))
+                    self.assertEqual(limit, sum(path.stat().st_size for path in files))
+                for top in (here, there):
+                    (top / "more").touch()
+                    self.assert_errno(errno.EDQUOT, os.chown, top / "more", *ids)
+                self.command(one, "quota", "recount", there)
+                row, = self.report_of(other, "quota", "report", here, *owner)["owners"]
+                self.assertEqual((2 * MIB, 2), (row["used_bytes"], row["used_inodes"]))
+
+    def test_rollbacks(self):
+        for one, other, here, there in self.volumes():
+            populate(there)
+            self.command(one, "snapshot", "create", here, "early")
+            early = everything(there)
+            change(there)
+            late = everything(there)
+            self.command(other, "volume", "rollback", here / ".snapshots/early", "--keep-as", "late", "--wait")
+            for top in (here, there):
+                self.assertEqual((early, late), (everything(top), everything(top / ".snapshots/late")))
+            change(there)
+            changed = everything(there)
+            self.command(one, "volume", "flatten", there)
+            self.command(other, "snapshot", "remove", here, "early", "--wait")
+            self.assertEqual(changed, everything(here))
+
+    def test_the_other_version_resumes_a_transfer_and_promotes_the_replica(self):
+        for one, other, here, there in self.volumes():
+            replicas = [top.with_name(f"{top.name}-replica") for top in (here, there)]
+            populate(here)
+            self.command(one, "volume", "replicate", here, replicas[1], *receiver(other))
+            first = everything(here)
+            change(there)
+            (there / "new").write_bytes(os.urandom(3 * MIB))
+            self.refused_by(one, "closed the connection", "volume", "replicate", here, replicas[0],
+                            *receiver(one, cut_after=5 * MIB // 2))
+            self.assertEqual([first] * 2, list(map(everything, replicas)))
+            sent = self.report_of(other, "volume", "replicate", there, replicas[1], *receiver(other))
+            self.assertGreater(sent["resumed_bytes"], MIB)
+            self.assertEqual([last := everything(here)] * 2, list(map(everything, replicas)))
+            self.command(one, "volume", "promote", replicas[0])
+            self.assertEqual(last, everything(replicas[1]))
+            (replicas[1] / "new").write_text("promoted")
+            self.command(other, "volume", "replicate", replicas[1], there, *receiver(one), "--reverse")
+            self.assertEqual(everything(replicas[0]), everything(here))
+
+    def replicated_volume(self, top):
+        """Returns a volume with the snapshot `s`, its replica, and the replica's earlier snapshot with its files."""
+        volume, replica = top / f"on-{top.name}", top / f"replica-on-{top.name}"
+        self.ctl("volume", "create", volume)
+        populate(volume)
+        self.ctl("snapshot", "create", volume, "s")
+        earlier = self.replicate(volume, replica)["snapshot"], everything(replica)
+        change(volume)
+        self.replicate(volume, replica)
+        return volume, replica, earlier
+
+    def test_newer_options_are_refused_or_only_look(self):
+        for top in (self.a, self.b):
+            volume, replica, _ = self.replicated_volume(top)
+            self.ctl("volume", "create", second := top / f"second-on-{top.name}")
+
+            def state():
+                return [(everything(path), self.snapshots(path)) for path in (volume, replica, second)]
+
+            before = state()
+            for feature, *words in (
+                    ("copy-settings", "volume", "set", replica, "--min-keep", "3"),
+                    ("copy-settings", "volume", "set", replica, "--receive-limit", "1M"),
+                    ("snapshot-groups", "snapshot", "create", volume, "group", "--with", second),
+                    ("open-guard", "volume", "rollback", volume, "s", "--if-unused", "--discard", "--yes"),
+                    ("open-guard", "volume", "remove", second, "--if-unused", "--yes")):
+                self.refused(f"lacks the feature '{feature}'; run etcfsctl upgrade" if top == self.a
+                             else "the daemon does not know this request; upgrade it", *words)
+            for words in (("volume", "replicate", volume, replica), ("volume", "unreplicate", volume),
+                          ("volume", "rollback", volume, "s"), ("volume", "remove", second),
+                          ("snapshot", "remove", volume, "s"), ("snapshot", "schedule", volume, "--daily", "1")):
+                self.assertIn("would", self.ctl(*words, "--dry-run").stdout)
+            self.assertEqual(before, state())
+            self.refused("--snapshots", "volume", "replicate", volume, replica, "--snapshots")
+            self.assertEqual(everything(volume), everything(replica))
+
+        clusters = "--overwrite", "in-place", "--cluster-size", "256K"
+        self.refused("lacks the feature 'clusters'", "volume", "create", self.a / "disks", *clusters)
+        self.assertIn("the daemon is of an older release, and has ignored --cluster-size",
+                      self.ctl("volume", "create", self.b / "disks", *clusters).stderr)
+
+    def test_only_this_build_promotes_an_earlier_snapshot(self):
+        _, replica, (name, files) = self.replicated_volume(self.b)
+        newest = everything(replica)
+        self.refused("upgrade it", "volume", "promote", replica, name)
+        self.assertEqual(("copy", newest), (self.link(replica)["role"], everything(replica)))
+        self.ctl("volume", "promote", self.a / replica.name, name)
+        self.assertEqual(files, everything(replica))
+
+    def test_a_clone_keeps_the_settings_on_either_node(self):
+        self.ctl("volume", "create", self.a / "v", "--overwrite", "in-place", "--size", "1M", "--metadata", "2M")
+        self.ctl("snapshot", "create", self.a / "v", "s")
+        for top in (self.a, self.b):
+            clone = self.report("volume", "clone", top / "v/.snapshots/s", f"on-{top.name}", "--keep-settings")
+            self.assertEqual(("in-place", MIB), (clone["overwrite"], clone["limit_bytes"]))
 
 
 class RollingUpgrade(CtlCase):
@@ -222,6 +388,4 @@ class RollingUpgrade(CtlCase):
 
 
 if __name__ == "__main__":
-    if not testbed.release_bin_dir("b"):
-        sys.exit("ETCFS_RELEASE_BIN must name the programs of a release; ./dev suite mixed sets it")
-    testbed.main(scale=2)
+    mixed_case.main()
