@@ -25,7 +25,7 @@ foreach(script ${scripts})
   string(REGEX REPLACE ".*/test_(.*)\\.py$" "\\1" name ${script})
   if(name STREQUAL "csi")  # it names Debian's Python, which has the gRPC module
     etcfs_e2e(${name} ${script})
-  elseif(NOT name MATCHES "^(host_sync|mixed)$")  # ./dev suite runs these
+  elseif(NOT name MATCHES "^(host_sync|mixed.*)$")  # ./dev suite runs these
     etcfs_e2e(${name} Python3::Interpreter ${script})
   endif()
 endforeach()
