@@ -16,15 +16,15 @@ constexpr std::size_t kStoredBytes = 512;  // of a text, so that the state fits 
 // The path of each finding's inode, or an empty string. It reads at the pass's rate.
 Result<std::vector<std::string>> paths_of(Job& job,
                                           const std::vector<meta::ScrubFinding>& findings) {
-  const auto read = [&job](meta::RangeOp op) -> Result<meta::RangeReply> {
+  const auto read = [&job](const meta::RangeOp& op) -> Result<meta::RangeReply> {
     ETCFS_CHECK(job.pace());
-    op.limit = std::min(op.limit, job.page_keys());
     return job.read(op);
   };
   std::set<Ino> wanted;
   for (const meta::ScrubFinding& finding : findings) wanted.insert(finding.ino);
-  volume::PathFinder finder(read, job.keys(), std::move(wanted),
-                            volume::PathFinder::Search::kDamaged);
+  volume::PathFinder finder(
+      read, job.keys(), std::move(wanted),
+      {volume::PathFinder::Search::kDamaged, job.page_keys(), job.pass().family_end});
   std::vector<std::string> paths(findings.size());
   for (std::size_t n = 0; n < findings.size(); ++n) {
     if (findings[n].ino == Ino{}) continue;

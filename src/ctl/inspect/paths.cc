@@ -57,7 +57,7 @@ Result<std::map<Ino, std::string>> paths_below(const Context& context, Ino top,
   if (inodes.empty()) return paths;
   std::set<Ino> wanted = inodes;
   wanted.insert(top);
-  volume::PathFinder finder(reader_of(context), context.keys, std::move(wanted));
+  volume::PathFinder finder(reader_of(context), context.keys, std::move(wanted), {});
   ETCFS_TRY(const std::string base, finder.path_of(top));
   for (const Ino ino : inodes) {
     ETCFS_TRY(std::string path, finder.path_of(ino));

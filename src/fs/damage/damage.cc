@@ -122,11 +122,9 @@ std::optional<NameLink> Damage::cached_link(Ino ino) const {
 
 // Begins with "<inode N>" if a name on the way cannot be found.
 std::string Damage::path_of(Ino ino) {
-  const auto read = [this](meta::RangeOp op) {
-    op.limit = std::min(op.limit, d_.load_page);
-    return d_.reader.range(op);
-  };
-  volume::PathFinder stored(read, d_.keys, {ino}, volume::PathFinder::Search::kFirstPlace);
+  const auto read = [this](const meta::RangeOp& op) { return d_.reader.range(op); };
+  volume::PathFinder stored(read, d_.keys, {},
+                            {volume::PathFinder::Search::kFirstPlace, d_.load_page});
   const auto link_of = [&](Ino at) {
     rt::yield();
     const std::optional<NameLink> cached = cached_link(at);

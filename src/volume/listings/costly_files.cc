@@ -75,7 +75,7 @@ Result<ExtentCosts> estimate_extent_costs(const KeyReader& read, const meta::Key
 void find_paths(const KeyReader& read, const meta::Keys& keys, ExtentCosts& costs) {
   std::set<Ino> wanted;
   for (const CostlyFile& file : costs.costliest) wanted.insert(file.ino);
-  PathFinder finder(read, keys, std::move(wanted));
+  PathFinder finder(read, keys, std::move(wanted), {});
   for (CostlyFile& file : costs.costliest) {
     Result<std::string> path = finder.path_of(file.ino);
     if (!path) return;
