@@ -58,6 +58,7 @@ class KernelCache final : public fs::KernelCache {
   bool teach_size(Ino ino, std::uint64_t size, Time deadline) override;
   void prune(std::vector<Ino> inodes) override;
   bool has_inode(Ino ino) override;
+  void expect_eviction(Ino file, std::uint64_t size) override { evictions().note_cached(file, size); }
   bool can_evict() override;
   std::vector<Ino> evict(std::vector<Ino> inodes) override;
   std::optional<LookupStep> lookup_step(std::int32_t pid) const override;

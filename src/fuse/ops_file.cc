@@ -62,16 +62,17 @@ void open(Request& req) {
   if (!req.payload(out)) (void)req.fs().release(ino, open->handle, 0);
 }
 
-void note_transfer(const Request& req, std::uint32_t open_flags, std::uint64_t offset) {
-  if (req.options().evictions && !(open_flags & O_DIRECT))
+// The kernel names a lock owner only for a transfer that bypasses its cache.
+void note_transfer(const Request& req, bool has_lock_owner, std::uint64_t offset) {
+  if (req.options().evictions && !has_lock_owner)
     req.options().evictions->note_cached(req.ino(), offset);
 }
 
 void read(Request& req) {
   const auto& in = req.arg<fuse_read_in>();
-  note_transfer(req, in.flags, in.offset);
-  const Result<fs::ReadReply> bytes = req.fs().read(req.ino(), in.fh, in.offset, in.size,
-                                                    (in.read_flags & FUSE_READ_LOCKOWNER) != 0);
+  const bool direct = (in.read_flags & FUSE_READ_LOCKOWNER) != 0;
+  note_transfer(req, direct, in.offset);
+  const Result<fs::ReadReply> bytes = req.fs().read(req.ino(), in.fh, in.offset, in.size, direct);
   if (!bytes) return req.error(bytes.error());
   for (const auto piece : bytes->pieces) metrics::add(metrics::Counter::kReadBytes, piece.size());
   req.pieces(*bytes);
@@ -79,7 +80,7 @@ void read(Request& req) {
 
 void write(Request& req) {
   const auto& in = req.arg<fuse_write_in>();
-  note_transfer(req, in.flags, in.offset);
+  note_transfer(req, (in.write_flags & FUSE_WRITE_LOCKOWNER) != 0, in.offset);
   const fs::WriteFlags flags = to_write_flags(in);
   block::Buffer* const buffer = req.written();
   const auto bytes = buffer ? std::span<const std::byte>(buffer->data(), in.size)

@@ -277,6 +277,10 @@ bool KernelCoherence::may_use(Ino ino) { return k_.retainer.may_use(ino); }
 
 bool KernelCoherence::retain(Ino file) { return k_.retainer.protect(file); }
 
+void KernelCoherence::note_last_unlink(const InodeState& file) {
+  k_.d.kernel.expect_eviction(file.ino, file.size());
+}
+
 void KernelCoherence::await_forget() { k_.retainer.await_forget(); }
 
 void KernelCoherence::prune(std::vector<Ino> idle) { k_.d.kernel.prune(std::move(idle)); }

@@ -123,6 +123,7 @@ class KernelCoherence {
   bool may_use(Ino ino);
   // Keeps a file alive that has no link or lock, if the kernel may still use it. True if it does.
   bool retain(Ino file);
+  void note_last_unlink(const InodeState& file);
   void await_forget();  // of the last retained file; blocks briefly
   void prune(std::vector<Ino> idle);
   // A release looks only at cached files. Before locked files leave the cache, evict() therefore

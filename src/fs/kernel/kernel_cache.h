@@ -51,6 +51,8 @@ class KernelCache {
   virtual void prune(std::vector<Ino> inodes) = 0;
   // Whether the kernel has the inode, in use or only cached.
   virtual bool has_inode(Ino ino) = 0;
+  // The file has lost its last link. The kernel may have its pages from an earlier process.
+  virtual void expect_eviction(Ino /*file*/, std::uint64_t /*size*/) {}
   virtual bool can_evict() = 0;  // Linux 6.18 and later
   // Evicts those inodes that nothing uses, and returns the others in the given order. Blocks.
   virtual std::vector<Ino> evict(std::vector<Ino> inodes) = 0;

@@ -22,6 +22,7 @@ void OrphanReaper::drop_link(InodeRef inode, WallTime when, Transaction& txn) {
   rec.ctime = when;
   if (--rec.nlink > 0) return d_.writer.journal(file);
   const Ino ino = file.ino;
+  d_.kernel.note_last_unlink(file);
   if (!d_.opens.is_open(ino) && !d_.kernel.retain(ino) && d_.deleter.try_delete(inode, txn)) return;
   d_.attempts.escrow.ledger().expect_deletion(file);
   txn.put_orphan(ino);

@@ -7,7 +7,8 @@
 #pragma once
 
 #include <cstdint>
-#include <unordered_set>
+#include <memory>
+#include <unordered_map>
 
 #include "base/ids.h"
 #include "base/units.h"
@@ -22,8 +23,9 @@ class EvictionGuard {
   void attach(int fd);  // of the mount; the caller keeps it open until detach()
   void detach();
 
-  void note_cached(Ino file, std::uint64_t offset) {
-    if (offset >= kLargeBytes) large_.insert(file.v);
+  // The kernel may have cached that many bytes of the file.
+  void note_cached(Ino file, std::uint64_t bytes) {
+    if (bytes >= kLargeBytes) large_.try_emplace(file.v);
   }
   void note_forget(Ino ino);
 
@@ -32,11 +34,13 @@ class EvictionGuard {
   bool has_inode(Ino ino);
 
  private:
+  struct Job;
   int notify(Ino ino, int (*send)(int fd, Ino));
 
   int fd_ = -1;
-  std::unordered_set<std::uint64_t> large_;
-  ThreadPool threads_{"kc-large", 64};
+  // By inode, each with its latest job that the loop has left behind, or null.
+  std::unordered_map<std::uint64_t, std::shared_ptr<Job>> large_;
+  ThreadPool threads_{"kc-large", 256};
 };
 
 }  // namespace etcfs::fuse

@@ -426,7 +426,7 @@ void ExtentUpdate::append(Transaction& txn) const {
   txn.commit();
 }
 
-// A deletion prepares one step while another commits, so other steps queue behind at most two.
+// A deletion prepares one step while another commits, so that others do not queue behind many.
 void ExtentUpdate::pause() {
   if (pace_ != Pace::kYield) return;
   const StepNo step = records_.stream.last_appended();
