@@ -11,6 +11,7 @@ namespace {
 
 constexpr std::string_view kGreeting = "EtcFS replication 1\n";
 constexpr std::size_t kFrameHeaderBytes = 16;
+constexpr const char* kUnexpected = " has sent an unexpected message";  // also in release 0.3
 
 // The first word has the kind in its lowest byte, and the length above.
 std::uint64_t frame_checksum(std::uint64_t first_word, std::string_view payload) {
@@ -22,7 +23,15 @@ std::uint64_t frame_checksum(std::uint64_t first_word, std::string_view payload)
 Err Channel::unexpected(FrameKind kind) const {
   if (kind == FrameKind::kEnd)
     return Err(Reason::kShutdown, peer_ + " or the pipe has closed the connection");
-  return invalid(peer_ + " has sent an unexpected message");
+  return invalid(peer_ + kUnexpected);
+}
+
+Result<std::string_view> Channel::open(FrameKind kind, std::string_view payload,
+                                       std::string_view feature) {
+  ETCFS_CHECK(write(kind, payload));
+  Result<std::string_view> reply = expect(FrameKind::kLocked);
+  if (reply || kind == FrameKind::kOpen || !reply.message().ends_with(kUnexpected)) return reply;
+  return invalid(peer_ + " runs release 0.3, which lacks " + std::string(feature));
 }
 
 Result<void> Channel::write(FrameKind kind, std::string_view payload) {

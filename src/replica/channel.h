@@ -55,6 +55,10 @@ class Channel {
     return decode(payload).context("a message from " + peer_);
   }
 
+  // Sends the first frame of a run, and returns the reply kLocked. `feature` names the run in the
+  // error for a receiver that does not know its kind.
+  Result<std::string_view> open(FrameKind kind, std::string_view payload, std::string_view feature);
+
   Err unexpected(FrameKind kind) const;
   std::uint64_t bytes_written() const { return written_; }
   bool is_greeted() const { return greeted_; }  // the other side speaks this protocol

@@ -46,8 +46,7 @@ Result<wire::Offer> Sender::make_offer() const {
 
 Result<wire::Offer> Sender::negotiate(FrameKind kind, const wire::Open& open) {
   ETCFS_CHECK(make_offer());  // before the receiver creates a copy
-  ETCFS_CHECK(channel_.write(kind, wire::encode(open)));
-  ETCFS_TRY(report_.destination, channel_.expect(FrameKind::kLocked));
+  ETCFS_TRY(report_.destination, channel_.open(kind, wire::encode(open), "--dry-run"));
   // The reply proves that the receiver had its lock during this listing. So this process knows the
   // snapshots of all earlier runs, and cannot remove one of a later run.
   ETCFS_CHECK(site_.select(site_.volume()));

@@ -48,7 +48,7 @@ class Standby(TwoSites):
         self.assertEqual(3, len(self.snapshots(self.copy)))
         self.ctl("volume", "set", self.copy, "--min-keep=none")
         self.assertEqual(3, len(self.run_times(1)["removed_snapshots"]))
-        self.refused("not a copy", "volume", "set", self.volume, "--min-keep=3")
+        self.refused("not a replica", "volume", "set", self.volume, "--min-keep=3")
         self.refused("at most 1000", "volume", "set", self.copy, "--min-keep=5G")
 
     def test_a_copy_without_a_stored_retention_keeps_what_it_has(self):

@@ -29,8 +29,8 @@ Result<std::optional<Ino>> find_in(volume::Manifest& manifest, std::string_view 
 }  // namespace
 
 Result<RepairReport> BlockRepair::run(const std::string& other_path) {
-  ETCFS_CHECK(channel_.write(replica::FrameKind::kOpenForRepair, other_path));
-  ETCFS_TRY(const std::string_view peer, channel_.expect(replica::FrameKind::kLocked));
+  ETCFS_TRY(const std::string_view peer,
+            channel_.open(replica::FrameKind::kOpenForRepair, other_path, "volume repair"));
   const auto common = std::ranges::find_if(site_.snapshots(), [&peer](const auto& snapshot) {
     return snapshot.record.replica->peer == peer &&
            snapshot.record.replica->state != meta::ReplicaState::kSending;
