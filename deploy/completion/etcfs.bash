@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # Completion for etcfs and etcfsctl. Commands and options come from --help; anything else completes as a path.
 
-_etcfs_commands() { sed -nE '/^subcommands:/I,/^$/s/^  ([a-z][a-z0-9-]*).*/\1/p' <<<"$1"; }
+_etcfs_commands() { sed -nE '/^subcommands:/I,$s/^  ([a-z][a-z0-9-]*).*/\1/p' <<<"$1"; }
 
 _etcfs() {
   local current=$2 previous=$3 command=("${1/#\~/$HOME}") help word choices

@@ -1,6 +1,6 @@
 #compdef etcfs etcfsctl
 # Commands and options come from --help; anything else completes as a path.
-local word help list_verbs='/^subcommands:/I,/^$/s/^  ([a-z][a-z0-9-]*).*/\1/p'
+local word help list_verbs='/^subcommands:/I,$s/^  ([a-z][a-z0-9-]*).*/\1/p'
 local -a invocation verbs
 for word in ${words[1,CURRENT-1]}; do
   (( $#invocation == 0 || $verbs[(Ie)$word] )) || continue

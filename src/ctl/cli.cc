@@ -414,7 +414,7 @@ int run(int argc, const char* const* argv, std::ostream& out, std::ostream& err)
   add_extents(app, p);
   add_plain(app, p, "df", "Show the used and free space; needs no mount", &df);
   add_plain(app, p, "upgrade",
-            "Enable all new features for good; older releases cannot mount then",
+            "Enable all features; cannot be undone, and earlier releases cannot mount then",
             &upgrade);
   add_plain(app, p, "rescue",
             "Make room in a full etcd (alarm NOSPACE); deletes no file", &rescue);

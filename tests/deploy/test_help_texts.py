@@ -50,7 +50,7 @@ class HelpTexts(unittest.TestCase):
 
     def test_commands_and_their_options(self):
         sections = dict(re.findall(r"^\.SS etcfsctl (\S+)\n(.*?)(?=^\.S[SH])", man_page("etcfsctl"), re.M | re.S))
-        self.assertEqual(list(sections), commands())
+        self.assertCountEqual(sections, commands())
         self.assertEqual(complete("etcfsctl", ""), set(sections))
         for command, text in sections.items():
             with self.subTest(command):

@@ -56,8 +56,7 @@ def help_text(program, *command):
 
 
 def subcommands(*command):
-    heading = "Set up:" if command == ("etcfsctl",) else "Subcommands:"
-    return re.findall(r"^  (\w\S*)", help_text(*command).partition(heading)[2], re.M)
+    return re.findall(r"^  (\w\S*)", help_text(*command).partition("Subcommands:")[2], re.M)
 
 
 def options(*command):

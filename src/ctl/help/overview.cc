@@ -21,10 +21,11 @@ std::string command_overview(const std::map<std::string, std::string>& summaries
       {"Maintain the disk", {"defrag", "evacuate", "trim"}},
       {"Find and repair damage", {"scrub", "check", "fsck", "salvage", "accept-loss", "rescue"}},
       {"Deal with failed nodes", {"fence", "fenced", "forget", "reservations"}}};
-  std::string text;
+  // The shell completions and the manual page read the lines after this with two leading spaces.
+  std::string text = "\nSubcommands:";
   std::size_t listed = 0;
   for (const auto& [task, commands] : groups) {
-    text += fmt::format("\n{}:\n", task);
+    text += fmt::format("\n {}:\n", task);
     for (const std::string& name : commands)
       text += fmt::format("  {:<14}{}\n", name, summaries.at(name));
     listed += commands.size();

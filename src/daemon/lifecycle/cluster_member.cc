@@ -5,7 +5,7 @@
 #include "base/log.h"
 #include "cluster/margin.h"
 #include "cluster/outage.h"
-#include "daemon/lifecycle/test_variables.h"
+#include "daemon/lifecycle/environment.h"
 #include "daemon/loss_report.h"
 #include "daemon/version.h"
 #include "fs/rejoin/ended_epoch.h"

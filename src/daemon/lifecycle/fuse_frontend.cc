@@ -12,7 +12,7 @@
 #include "block/identity.h"
 #include "daemon/environment/confinement.h"
 #include "daemon/environment/dead_mount.h"
-#include "daemon/lifecycle/test_variables.h"
+#include "daemon/lifecycle/environment.h"
 #include "daemon/mount.h"
 #include "daemon/options/long_options.h"
 #include "fuse/recovery/mount_guard.h"
