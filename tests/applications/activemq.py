@@ -6,7 +6,7 @@ import uuid
 import hosts
 from cluster import expect
 from failover_pair import GUIDE, Connection, Pair, await_server, body_of
-from guides import step
+from testbed.guides import step
 from hosts import Host, Settings
 from rig.host import Failure
 

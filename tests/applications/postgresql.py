@@ -7,7 +7,7 @@ import struct
 import hosts
 from cluster import expect
 from failover_pair import GUIDE, TIMED_WRITES, Connection, Pair, await_server, body_of
-from guides import step
+from testbed.guides import step
 from hosts import Host, Settings
 from rig.host import Failure
 

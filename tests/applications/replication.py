@@ -5,7 +5,7 @@ import time
 
 import hosts
 from cluster import expect
-from guides import step
+from testbed.guides import step
 from hosts import Host, Settings, Site
 from rig.host import wait_for
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import guest_image
 import hosts
 from guest_disk import BLOCK, GuestDisk
-from guides import step
+from testbed.guides import step
 from hosts import MOUNT, Host, Settings, Site
 from rig.host import Failure, wait_for
 

@@ -21,7 +21,7 @@ from rig.support import TOP, Failure, run, say, spawn
 from scenarios import SCENARIOS
 
 PROGRAMS = ("etcfs", "etcfsctl", "etcfs-csi")
-LAST_RELEASE = "a5c325a"
+OLDEST_CHART = "a5c325a"
 DISK_BYTES = 8 << 30
 DRIVER = ("python3", "-B", "/src/tests/kubernetes/driver.py")
 
@@ -69,7 +69,7 @@ def build_images(directory: Path, programs: Path) -> None:
     directory.mkdir()
     build_base_image(directory / "base.tar")
     run(TOP / "packaging/make-image", "--programs", programs, "--output", directory)
-    run("git", "-C", TOP, "archive", "--prefix=released/", f"--output={directory}/released.tgz", LAST_RELEASE, "deploy")
+    run("git", "-C", TOP, "archive", "--prefix=released/", f"--output={directory}/released.tgz", OLDEST_CHART, "deploy")
     run("tar", "-xf", "released.tgz", cwd=directory)
 
 
