@@ -17,7 +17,7 @@ MISSING = {
     "6.12": ["inode-eviction"],
     "recent": [],
 }
-FEATURES = {"sync", *MISSING["5.10"]}
+FEATURES = {"sync", "kernel-stacks", *MISSING["5.10"]}
 
 
 def expect_features(node, sync="ok"):
