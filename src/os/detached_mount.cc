@@ -22,12 +22,14 @@ Result<Fd> mount_detached(const char* type, const MountParameters& parameters) {
   return root;
 }
 
-Result<Fd> mount_detached_fuse(int connection, const std::string& device) {
+Result<Fd> mount_detached_fuse(int connection, const std::string& device,
+                               const MountParameters& more) {
   MountParameters parameters{{"fd", std::to_string(connection)},
                              {"rootmode", "40000"},
                              {"user_id", "0"},
                              {"group_id", "0"},
                              {"allow_other", ""}};
+  parameters.insert(parameters.end(), more.begin(), more.end());
   if (!device.empty()) parameters.emplace_back("source", device);
   return mount_detached(device.empty() ? "fuse" : "fuseblk", parameters);
 }

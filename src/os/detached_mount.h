@@ -16,7 +16,8 @@ using MountParameters = std::vector<std::pair<std::string, std::string>>;  // no
 // Returns an O_PATH descriptor of the root.
 Result<Fd> mount_detached(const char* type, const MountParameters& parameters = {});
 // `connection` is an unused descriptor of /dev/fuse. With a `device`, the type is fuseblk.
-Result<Fd> mount_detached_fuse(int connection, const std::string& device = {});
+Result<Fd> mount_detached_fuse(int connection, const std::string& device = {},
+                               const MountParameters& more = {});
 
 // False before the mount, and after an unmount or an abort.
 bool is_connected(int fuse_connection);

@@ -41,6 +41,8 @@ class Trial {
   // `client` gets the mount's root, and the loop device of a fuseblk mount.
   using Client = std::function<void(const Fd& root, const LoopDevice& loop)>;
 
+  explicit Trial(MountParameters parameters = {}) : parameters_(std::move(parameters)) {}
+
   Result<void> run(bool fuseblk, const Client& client) {
     if (connection_.get() < 0) return system_failure("/dev/fuse");
     Result<void> outcome;
@@ -62,10 +64,11 @@ class Trial {
     return directory >= 0 && ::close(directory) == 0 && closing_.exchange(false);
   }
 
-  // For the client: whether the kernel's stack passes the test at the first request of the call.
+  // For the client: whether its stack passes the test at the call's first request of that kind.
   using StackTest = bool (*)(const KernelStack&);
-  bool stack_passes(StackTest test, const std::function<void()>& call) {
+  bool stack_passes(std::uint32_t opcode, StackTest test, const std::function<void()>& call) {
     stack_passed_ = false;
+    tested_opcode_ = opcode;
     stack_test_ = test;
     call();
     stack_test_ = nullptr;
@@ -85,8 +88,8 @@ class Trial {
       if (::ftruncate(backing.get(), kScratchDeviceBytes) != 0) return system_failure("memfd");
       ETCFS_TRY(loop, attach_loop_device(backing));
     }
-    ETCFS_TRY(const Fd root,
-              mount_detached_fuse(connection.get(), fuseblk ? path_of(loop.file) : ""));
+    ETCFS_TRY(const Fd root, mount_detached_fuse(connection.get(),
+                                                 fuseblk ? path_of(loop.file) : "", parameters_));
     connection = Fd();
     client(root, loop);
     return {};
@@ -102,7 +105,7 @@ class Trial {
     opcodes_.insert(request.opcode);
     if (request.opcode == FUSE_INIT) init_ = *reinterpret_cast<const fuse_init_in*>(&request + 1);
     if (request.opcode == FUSE_RELEASEDIR) delay_release();
-    if (request.opcode == FUSE_LOOKUP || request.opcode == FUSE_ACCESS) test_stack(request.pid);
+    if (request.opcode == tested_opcode_) test_stack(request.pid);
     server_.answer(request);
     if (request.opcode == FUSE_INIT) prunes_ = accepts_prune();
   }
@@ -130,9 +133,11 @@ class Trial {
     return ::write(connection_.get(), &nothing, sizeof nothing) > 0;
   }
 
+  const MountParameters parameters_;
   const Fd connection_{::open("/dev/fuse", O_RDWR | O_CLOEXEC | O_NONBLOCK)};
-  const OneFileServer server_{connection_.get(), "", /*entry_seconds=*/0};
+  const OneFileServer server_{connection_.get(), "", /*cache_seconds=*/0};
   std::atomic<bool> closing_ = false, stack_passed_ = false;
+  std::atomic<std::uint32_t> tested_opcode_ = 0;
   std::atomic<StackTest> stack_test_ = nullptr;
   std::set<std::uint32_t> opcodes_;
   fuse_init_in init_{};
@@ -149,10 +154,22 @@ bool recognizes_stacks(Trial& trial, int root) {
     return stack.revalidates() && !stack.walks_to_parent();
   };
   const auto at_check = [](const KernelStack& stack) { return stack.checks_target(true); };
-  return trial.stack_passes(on_path, [&] { ::renameat(root, "a/b", root, "c"); }) &&
-         trial.stack_passes(at_new_name, [&] { ::unlinkat(root, "d", 0); }) &&
-         trial.stack_passes(at_cached_name, [&] { ::renameat(root, "d", root, "e"); }) &&
-         trial.stack_passes(at_check, [&] { (void)::faccessat(root, ".", W_OK, 0); });
+  return trial.stack_passes(FUSE_LOOKUP, on_path, [&] { ::renameat(root, "a/b", root, "c"); }) &&
+         trial.stack_passes(FUSE_LOOKUP, at_new_name, [&] { ::unlinkat(root, "d", 0); }) &&
+         trial.stack_passes(FUSE_LOOKUP, at_cached_name,
+                            [&] { ::renameat(root, "d", root, "e"); }) &&
+         trial.stack_passes(FUSE_GETATTR, at_check,
+                            [&] { (void)::faccessat(root, "", W_OK, AT_EMPTY_PATH); });
+}
+
+// The kernel checks permissions itself, as on a mount of EtcFS.
+bool probe_stacks() {
+  Trial trial(MountParameters{{"default_permissions", ""}});
+  bool recognized = false;
+  (void)trial.run(/*fuseblk=*/false, [&](const Fd& root, const LoopDevice&) {
+    recognized = recognizes_stacks(trial, root.get());
+  });
+  return recognized;
 }
 
 void probe_fuseblk(KernelSupport& support) {
@@ -169,12 +186,10 @@ void probe_fuseblk(KernelSupport& support) {
 
 Result<KernelSupport> probe_kernel() {
   Trial trial;
-  bool shows_stacks = false;
-  ETCFS_CHECK(trial.run(/*fuseblk=*/false, [&](const Fd& root, const LoopDevice&) {
+  ETCFS_CHECK(trial.run(/*fuseblk=*/false, [](const Fd& root, const LoopDevice&) {
     struct statx status {};
     ::statx(root.get(), "", AT_EMPTY_PATH | AT_STATX_FORCE_SYNC, STATX_BTIME | STATX_SIZE, &status);
     const Fd refused(::openat(root.get(), ".", O_TMPFILE | O_WRONLY | O_CLOEXEC, 0600));
-    shows_stacks = recognizes_stacks(trial, root.get());
   }));
   const fuse_init_in& init = trial.init();
   const std::uint64_t flags = init.flags | std::uint64_t{init.flags2} << 32;
@@ -185,7 +200,7 @@ Result<KernelSupport> probe_kernel() {
                         .sends_tmpfile = trial.saw(FUSE_TMPFILE),
                         .sends_statx = trial.saw(kStatxOpcode),
                         .prunes = trial.prunes(),
-                        .shows_stacks = shows_stacks};
+                        .shows_stacks = probe_stacks()};
   if (init.minor >= kCompleteFuseblkMinor)
     support.sends_syncfs = support.releases_asynchronously = true;
   else

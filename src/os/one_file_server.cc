@@ -40,11 +40,11 @@ void OneFileServer::answer(const fuse_in_header& request) const {
                                          .max_write = kMaxWrite});
     case FUSE_LOOKUP:
       return send(request, fuse_entry_out{.nodeid = kFileNode,
-                                          .entry_valid = entry_seconds_,
-                                          .attr_valid = kForeverSeconds,
+                                          .entry_valid = cache_seconds_,
+                                          .attr_valid = cache_seconds_,
                                           .attr = attributes_of(kFileNode)});
     case FUSE_GETATTR:
-      return send(request, fuse_attr_out{.attr_valid = kForeverSeconds,
+      return send(request, fuse_attr_out{.attr_valid = cache_seconds_,
                                          .attr = attributes_of(request.nodeid)});
     case FUSE_OPEN:
     case FUSE_OPENDIR:

@@ -17,9 +17,9 @@ class OneFileServer {
   static constexpr std::size_t kRequestBytes = FUSE_MIN_READ_BUFFER;
   static constexpr std::uint64_t kForeverSeconds = 1ULL << 31;
 
-  // The kernel may cache a name for `entry_seconds`.
-  OneFileServer(int connection, std::string content, std::uint64_t entry_seconds = kForeverSeconds)
-      : connection_(connection), content_(std::move(content)), entry_seconds_(entry_seconds) {}
+  // The kernel may cache names and attributes for `cache_seconds`.
+  OneFileServer(int connection, std::string content, std::uint64_t cache_seconds = kForeverSeconds)
+      : connection_(connection), content_(std::move(content)), cache_seconds_(cache_seconds) {}
 
   // The request's arguments follow its header in memory.
   void answer(const fuse_in_header& request) const;
@@ -35,7 +35,7 @@ class OneFileServer {
 
   const int connection_;
   const std::string content_;
-  const std::uint64_t entry_seconds_;
+  const std::uint64_t cache_seconds_;
 };
 
 }  // namespace etcfs::os
