@@ -283,8 +283,10 @@ Result<void> Scan::check_large_file(Ino ino) {
     pages.advance(*page);
     pages.fit_limit(*page);
     for (const meta::KeyValue& kv : page->kvs) {
+      Records records{record, kv};
+      if (previous) records.insert(records.begin() + 1, *previous);
       for (const check::Finding& finding :
-           check_records(keys_, previous ? Records{record, *previous, kv} : Records{record, kv},
+           check_records(keys_, records,
                          {Code::kRecordCorrupt, Code::kExtentsShape, Code::kExtentsOverlap,
                           Code::kExtentBeyondSize}))
         report_.add(finding);
