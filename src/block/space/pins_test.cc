@@ -36,6 +36,32 @@ TEST(SpacePins, AnArenaLoadedBeforeThePinsTakesNoWriteInPlace) {
   });
 }
 
+TEST(SpacePins, AWriterDoesNotWaitForTheJobsOfLaterSnapshots) {
+  World w(1);
+  w.run([&] {
+    Node a(w, "a");
+    a.start();
+    const std::string earlier = kVolumeKeys.job(meta::JobKind::kRelease, kSnapshot);
+    const std::string later = kVolumeKeys.job(meta::JobKind::kSettle, kSnapshot);
+    const std::string job = meta::encode(meta::Job{"b", Epoch{1}});
+    ASSERT_TRUE(w.server.txn({.success = {meta::PutOp{earlier, job}}}).done());
+    rt::Group coordinator(rt::Runtime::current(), "coordinator");
+    coordinator.spawn([&] {
+      rt::sleep_for(100ms);
+      put_intent(w, false);
+      ASSERT_TRUE(w.server.txn({.success = {meta::PutOp{later, job}}}).done());
+      rt::sleep_for(400ms);
+      ASSERT_TRUE(w.server.txn({.success = {meta::DeleteOp{earlier}}}).done());
+    });
+    const Time begin = rt::now();
+    EXPECT_TRUE(a.space.end_snapshot(0).value());
+    EXPECT_GE(rt::now() - begin, 500ms);
+    EXPECT_LT(rt::now() - begin, 1s);
+    EXPECT_TRUE(has_intent(w));
+    coordinator.wait();
+  });
+}
+
 TEST(SpacePins, AnArenaLoadedForAnAbortedSnapshotWithholdsForTheNext) {
   World w(1);
   w.run([&] {

@@ -34,6 +34,7 @@ Result<void> end_snapshot_for_space(const SpaceSession& session, bool patient,
                                     const std::function<bool()>& delays_jobs) {
   const meta::VolumeKeys keys(session.keys());
   std::optional<Revision> first;  // a later intent is left to the caller's next attempt
+  std::optional<Revision> next;   // of that intent. So are the jobs after it, which may never end
   const Time begin = rt::now();
   for (Time until = begin + kReleaseTimeout; rt::now() < until;) {
     ETCFS_TRY(const auto jobs, session.read(prefix_range(session.keys().all("job"))));
@@ -48,8 +49,10 @@ Result<void> end_snapshot_for_space(const SpaceSession& session, bool patient,
           send_abort(session, intent, stored.mod_revision, "the device is full");
         until = std::min(rt::now(), begin + kReadPatience) + kReleaseTimeout;
         waiting = true;
+      } else if (stored.key == keys.intent() && !next) {
+        next = stored.create_revision;
       }
-      if (hurried) continue;
+      if (hurried || (next && stored.create_revision > *next)) continue;
       waiting = waiting || stored.key.starts_with(keys.jobs(meta::JobKind::kRelease)) ||
                 stored.key.starts_with(keys.jobs(meta::JobKind::kSettle));
     }
