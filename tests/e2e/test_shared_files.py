@@ -183,11 +183,11 @@ class SharedFiles(testbed.Case):
         for change in range(4):
             (self.fa.parent / f"new{change}").touch()
             self.assertTrue((self.fb.parent / f"new{change}").exists())
+            time.sleep(0.1)  # at most ten changes a second. In the first 50 ms, the node may cache no names
             before = self.counter("fuse_request_seconds_count", "b")
             for _ in range(20_000):
                 os.stat(self.fb)
             self.assertLess(self.counter("fuse_request_seconds_count", "b") - before, 4000)
-            time.sleep(0.1)  # the workload: at most ten changes a second
 
 
 if __name__ == "__main__":
