@@ -26,9 +26,9 @@ def fallocate(fd, mode, offset, length):
         raise OSError(e, os.strerror(e))
 
 
-def free_bytes(top):
+def used_blocks(top):
     stat = os.statvfs(top)
-    return stat.f_bfree * stat.f_frsize
+    return stat.f_blocks - stat.f_bfree
 
 
 def fill(path):
@@ -57,13 +57,14 @@ class Fallocate(testbed.Case):
         self.files.callback(os.close, fd)
         return fd
 
-    def wait_free(self, least, seconds=20):
-        """Blocks come back when the step that frees them has committed and reads have ended."""
-        testbed.poll(lambda: free_bytes(self.a) >= least, seconds)
-        self.assertGreaterEqual(free_bytes(self.a), least)
+    def assert_no_block_leaks(self):
+        """Removes every file. An earlier statfs is no baseline: it can lag behind the other node by a second."""
+        self.files.close()
+        for path in self.a.iterdir():
+            path.unlink()
+        self.eventually(0, lambda: used_blocks(self.a), 20)
 
     def test_what_is_reserved_can_be_written_on_a_full_device(self):
-        before = free_bytes(self.a)
         fd = self.open(self.path)
         begin = time.monotonic()
         fallocate(fd, 0, 0, 64 * MB)
@@ -85,10 +86,7 @@ class Fallocate(testbed.Case):
         os.fsync(fd)
         with open(self.b / self.path.name, "rb") as there:
             self.assertEqual(data, there.read())
-        os.unlink(self.path)
-        os.unlink(f"{self.path}.fill")
-        self.files.close()
-        self.wait_free(before)
+        self.assert_no_block_leaks()
 
     def test_holes_at_every_edge_seen_by_both_nodes(self):
         """What one node clears the other, which has it in its cache, reads as zeros at once."""
@@ -170,7 +168,6 @@ class Fallocate(testbed.Case):
 
     def test_nothing_leaks_when_the_node_dies(self):
         """Reserved and removed in a loop, killed in the middle: first the serving process, then the node."""
-        before = free_bytes(self.a)  # less what is dirty there
         ended = threading.Event()
 
         def work():
@@ -199,10 +196,7 @@ class Fallocate(testbed.Case):
             ended.set()
             worker.join()
         self.bed.remount("a")
-        for i in range(7):
-            with contextlib.suppress(FileNotFoundError):
-                os.unlink(f"{self.path}.{i}")
-        self.wait_free(before)
+        self.assert_no_block_leaks()
 
     def test_programs(self):
         """fio with preallocation, and ext4 on an image in the mount: mkfs discards, fstrim punches."""
