@@ -9,7 +9,6 @@
 #include <vector>
 
 #include "base/log.h"
-#include "fuse/protocol.h"
 
 namespace etcfs::fuse {
 namespace {
@@ -81,13 +80,13 @@ int notify_prune(int fd, std::span<const Ino> inodes) {
               {bytes_of(&out, sizeof out), bytes_of(nodes.data(), nodes.size() * sizeof nodes[0])});
 }
 
-bool send_reply_parts(int fd, std::uint64_t unique, int error, std::span<const iovec> payload) {
+bool send_reply_parts(int fd, std::uint64_t unique, int error, ReplyParts payload) {
   fuse_out_header out{sizeof out, -error, unique};
   boost::container::small_vector<iovec, 5> iov{bytes_of(&out, sizeof out)};
-  for (const iovec& part : payload) {
-    if (part.iov_len == 0) continue;
-    iov.push_back(part);
-    out.len += static_cast<std::uint32_t>(part.iov_len);
+  for (const auto part : payload) {
+    if (part.empty()) continue;
+    iov.push_back(bytes_of(part.data(), part.size()));
+    out.len += static_cast<std::uint32_t>(part.size());
   }
   if (::writev(fd, iov.data(), static_cast<int>(iov.size())) >= 0) return true;
   if (errno != ENOENT && errno != ENODEV)
@@ -96,8 +95,7 @@ bool send_reply_parts(int fd, std::uint64_t unique, int error, std::span<const i
 }
 
 void send_reply(int fd, std::uint64_t unique, int error, std::span<const std::byte> payload) {
-  const iovec part = bytes_of(payload.data(), payload.size());
-  send_reply_parts(fd, unique, error, {&part, 1});
+  send_reply_parts(fd, unique, error, {&payload, 1});
 }
 
 bool means_nothing_cached(int error) {

@@ -2,14 +2,13 @@
 // state but the descriptor: callable from any thread. Only src/fuse/*.cc include this.
 #pragma once
 
-#include <sys/uio.h>
-
 #include <cstddef>
 #include <cstdint>
 #include <span>
 #include <string_view>
 
 #include "base/ids.h"
+#include "fuse/protocol.h"
 
 namespace etcfs::fuse {
 
@@ -28,7 +27,7 @@ int notify_prune(int fd, std::span<const Ino> inodes);
 bool means_nothing_cached(int error);
 
 // Replies to a request. `error` is 0 or a positive errno. False: the kernel did not take the reply.
-bool send_reply_parts(int fd, std::uint64_t unique, int error, std::span<const iovec> payload);
+bool send_reply_parts(int fd, std::uint64_t unique, int error, ReplyParts payload);
 void send_reply(int fd, std::uint64_t unique, int error, std::span<const std::byte> payload);
 
 }  // namespace etcfs::fuse

@@ -8,7 +8,9 @@
 #include <sys/ioctl.h>
 #include <sys/stat.h>
 
+#include <cstddef>
 #include <cstdint>
+#include <span>
 
 #include "base/ids.h"
 
@@ -36,6 +38,8 @@ struct NotifyPruneOut {  // followed by `count` node ids
   std::uint32_t padding = 0;
   std::uint64_t spare = 0;
 };
+
+using ReplyParts = std::span<const std::span<const std::byte>>;  // sent as one message
 
 constexpr bool takes_no_reply(const fuse_in_header& request) {
   return request.opcode == FUSE_FORGET || request.opcode == FUSE_BATCH_FORGET ||

@@ -1,8 +1,5 @@
 #include "fuse/request.h"
 
-#include <sys/uio.h>
-
-#include <boost/container/small_vector.hpp>
 #include <cerrno>
 #include <optional>
 #include <utility>
@@ -33,7 +30,7 @@ Request::Request(Connection& connection, const fuse_in_header& header,
   };
 }
 
-bool Request::reply(int err, std::span<const iovec> payload) {
+bool Request::reply(int err, ReplyParts payload) {
   ETCFS_ASSERT(!replied_ && !must_repeat_);
   replied_ = true;
   return connection_.reply(header_.unique, err, payload);
@@ -54,17 +51,9 @@ void Request::result(const Result<void>& result) {
   }
 }
 
-bool Request::bytes(std::span<const std::byte> bytes) {
-  const iovec part{const_cast<std::byte*>(bytes.data()), bytes.size()};
-  return reply(0, {&part, 1});
-}
+bool Request::bytes(std::span<const std::byte> bytes) { return reply(0, {&bytes, 1}); }
 
-void Request::pieces(const fs::ReadReply& read) {
-  boost::container::small_vector<iovec, 4> parts;
-  for (auto piece : read.pieces)
-    parts.push_back({const_cast<std::byte*>(piece.data()), piece.size()});
-  reply(0, {parts.data(), parts.size()});
-}
+void Request::pieces(const fs::ReadReply& read) { reply(0, read.pieces); }
 
 void Request::entry(const Result<fs::Entry>& entry, bool named) {
   if (!entry) return error(entry.error());

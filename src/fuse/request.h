@@ -6,8 +6,6 @@
 // so.
 #pragma once
 
-#include <sys/uio.h>
-
 #include <cstddef>
 #include <span>
 #include <string_view>
@@ -26,7 +24,7 @@ namespace etcfs::fuse {
 class Connection {
  public:
   // `error` is 0 or a positive errno. False: the kernel did not take the reply.
-  virtual bool reply(std::uint64_t unique, int error, std::span<const iovec> payload) = 0;
+  virtual bool reply(std::uint64_t unique, int error, ReplyParts payload) = 0;
 
   fs::Filesystem* fs;  // null between two epochs
   const SessionOptions options;
@@ -81,7 +79,7 @@ class Request {
   void attr(const Result<fs::AttrReply>& attr);
 
  private:
-  bool reply(int err, std::span<const iovec> payload);
+  bool reply(int err, ReplyParts payload);
 
   Connection& connection_;
   const fuse_in_header& header_;

@@ -57,7 +57,7 @@ bool is_direct_io(const fuse_in_header& header) {
 
 }  // namespace
 
-bool Session::Impl::reply(std::uint64_t unique, int error, std::span<const iovec> payload) {
+bool Session::Impl::reply(std::uint64_t unique, int error, ReplyParts payload) {
   const rt::NoBlockScope no_block;
   if (error == EIO) metrics::add(metrics::Counter::kIoErrors);
   if (error == EDQUOT) metrics::add(metrics::Counter::kRefusedByQuota);
@@ -276,7 +276,7 @@ void Session::Impl::answer_init(std::span<const std::byte> request) {
   }
   kernel = features_of(in);
   if (options.memory) keep_init(*options.memory, request.data(), request.size());
-  const iovec part{&*out, sizeof *out};
+  const std::span<const std::byte> part = std::as_bytes(std::span(&*out, 1));
   reply(unique, 0, {&part, 1});
   ready = true;
   ready_changed.notify_all();

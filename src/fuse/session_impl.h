@@ -65,7 +65,7 @@ struct Session::Impl final : Connection {
   bool answer_paused(const fuse_in_header& header);
   void reply_raw(const fuse_in_header& header, int error, std::span<const std::byte> payload = {});
   void end_connection(std::string_view why);
-  bool reply(std::uint64_t unique, int error, std::span<const iovec> payload) override;
+  bool reply(std::uint64_t unique, int error, ReplyParts payload) override;
 
   void resume_mount();
   void release(const RequestBuffer& buffer);

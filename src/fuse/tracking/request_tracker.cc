@@ -96,8 +96,7 @@ TrackedRequest::TrackedRequest(RequestTracker* tracker, std::span<const std::byt
     : tracker_(tracker) {
   const auto& header = *reinterpret_cast<const fuse_in_header*>(request.data());
   const std::uint32_t opcode = header.opcode;
-  if (!tracker || opcode == FUSE_FORGET || opcode == FUSE_BATCH_FORGET || opcode == FUSE_INTERRUPT)
-    return;  // no caller waits for these opcodes
+  if (!tracker || takes_no_reply(header)) return;
   kind_ = &kKinds[opcode < kKinds.size() ? opcode : 0];
   ino_ = to_ino(header.nodeid);
   pid_ = header.pid;
