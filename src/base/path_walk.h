@@ -28,6 +28,11 @@ struct WalkedPath {
   }
 };
 
+// `rest` is empty or begins with a slash.
+inline std::string path_below(const std::string& directory, const std::string& rest) {
+  return directory == "/" && !rest.empty() ? rest : directory + rest;
+}
+
 // `link_of` takes an Ino and returns std::optional<NameLink>. It may block.
 template <class Source>
 WalkedPath walk_to_root(Ino ino, const Source& link_of, Ino root = kRootIno) {

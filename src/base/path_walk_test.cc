@@ -30,6 +30,12 @@ TEST(PathWalk, KeepsTheKnownPartBelowAGapOrACycle) {
             "<inode 102>/a/b/c");
 }
 
+TEST(PathWalk, APathBelowTheRootHasOneSlash) {
+  EXPECT_EQ(path_below("/", "/a"), "/a");
+  EXPECT_EQ(path_below("/", ""), "/");
+  EXPECT_EQ(path_below("/a", "/b/c"), "/a/b/c");
+}
+
 TEST(PathWalk, AFailureOfTheSourceIsNoGap) {
   const auto failing = [](Ino) -> Result<std::optional<NameLink>> { return Reason::kTimeout; };
   EXPECT_EQ(try_walk_to_root(kFirst, failing).error(), Reason::kTimeout);

@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "base/log.h"
+#include "base/path_walk.h"
 #include "check/check.h"
 #include "rt/rt.h"
 #include "volume/path_finder.h"
@@ -89,11 +90,9 @@ Result<void> Report::publish() {
   ETCFS_CHECK(job_.commit());  // a fenced node must not report its lost device as damage
   meta::ScrubPass& pass = job_.pass();
   for (auto path = paths.begin(); meta::ScrubFinding & finding : findings_) {
-    if (std::string base = *path++; !base.empty()) {
-      if (base == "/") base.clear();
+    if (const std::string& base = *path++; !base.empty()) {
       const auto entry = job_.keys().parse_dirent(finding.key);
-      finding.path = entry ? base + '/' + entry->name : base + finding.path;
-      if (finding.path.empty()) finding.path = "/";
+      finding.path = path_below(base, entry ? '/' + entry->name : finding.path);
     }
     ETCFS_LOG_ERROR("the scrubber found damage", log::field("code", finding.code),
                     log::field("key", finding.key), log::field("path", finding.path),

@@ -67,8 +67,7 @@ void Damage::report(const std::string& key, std::string_view problem, Ino ino, s
   d_.lifecycle.spawn(
       [this, key, ino, again = !first, problem = std::string(problem), name = std::move(name)] {
         const std::lock_guard one_at_a_time(resolving_);
-        std::string path = path_of(ino);
-        if (!name.empty()) path += (ino == kRootIno ? "" : "/") + name;
+        const std::string path = path_below(path_of(ino), name.empty() ? "" : '/' + name);
         reported_[key] = again || path.starts_with('/');
         ETCFS_LOG_ERROR("damaged record; unmount all nodes and run etcfsctl fsck --repair",
                         log::field("key", key), log::field("path", path),

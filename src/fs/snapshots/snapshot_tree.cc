@@ -3,6 +3,7 @@
 #include <fcntl.h>
 #include <sys/stat.h>
 
+#include "base/path_walk.h"
 #include "base/text.h"
 #include "fs/file/extent_map.h"
 #include "fs/permissions/permissions.h"
@@ -258,9 +259,9 @@ Result<ReadReply> SnapshotTree::read(Ino ino, Handle, std::uint64_t offset, std:
 Result<std::string> SnapshotTree::path_of(Ino ino) {
   return with_view(ino, [&](SnapshotView& view, Ino at) -> Result<std::string> {
     ETCFS_TRY(const auto place, d_.catalog.place_of(view.record()));
-    const std::string volume = place.first == kRootIno ? "" : d_.damage.path_of(place.first);
-    return volume + (view.is_in_copy() ? "" : place.second) +
-           view.manifest().path_of(view.stored(at));
+    const std::string volume = d_.damage.path_of(place.first);
+    return path_below(
+        volume, (view.is_in_copy() ? "" : place.second) + view.manifest().path_of(view.stored(at)));
   });
 }
 
