@@ -7,10 +7,10 @@ import testbed
 
 
 class CtlCase(testbed.Case):
-    def ctl(self, *args, status=0, typed=""):
+    def ctl(self, *args, status=0, typed="", program=None):
         """Runs etcfsctl with exactly these arguments and checks its exit status."""
-        done = subprocess.run([testbed.bin_dir() / "etcfsctl", *args], input=typed, capture_output=True, text=True,
-                              timeout=90)
+        done = subprocess.run([program or testbed.bin_dir() / "etcfsctl", *args], input=typed, capture_output=True,
+                              text=True, timeout=90)
         self.assertEqual(status, done.returncode, done.stdout + done.stderr)
         return done
 

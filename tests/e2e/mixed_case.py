@@ -25,9 +25,7 @@ def receiver(version: str, cut_after: int = 0) -> tuple[str, str]:
 class MixedCase(CtlCase):
     def command(self, version: str, *args: object, status: int = 0) -> subprocess.CompletedProcess[str]:
         """Like ctl(), with the etcfsctl of that version."""
-        done = subprocess.run([program(version), *map(str, args)], input="", capture_output=True, text=True, timeout=90)
-        self.assertEqual(status, done.returncode, done.stdout + done.stderr)
-        return done
+        return self.ctl(*map(str, args), status=status, program=program(version))
 
     def report_of(self, version: str, *args: object) -> Any:
         return json.loads(self.command(version, *args, "--json").stdout)
