@@ -134,6 +134,8 @@ set_source_files_properties(${grpc_sources} PROPERTIES UNITY_GROUP grpc)
 etcfs_module(meta UNITY 20 DEPS etcfs_rt etcfs_proto PkgConfig::GRPCPP etcfs_input)
 target_link_libraries(etcfs_meta PRIVATE OpenSSL::SSL)
 etcfs_module(block UNITY 14 DEPS etcfs_meta PkgConfig::URING PkgConfig::SUMS OpenSSL::Crypto)
+set_source_files_properties(src/block/xxh3_avx2.cc PROPERTIES SKIP_UNITY_BUILD_INCLUSION ON
+  COMPILE_OPTIONS $<$<STREQUAL:${CMAKE_SYSTEM_PROCESSOR},x86_64>:-mavx2>)
 etcfs_module(os UNITY 20 DEPS etcfs_block)
 etcfs_module(volume UNITY 20 DEPS etcfs_block)
 etcfs_module(replica UNITY 20 DEPS etcfs_volume)

@@ -1,6 +1,7 @@
 #include "block/extent_reader.h"
 
 #include <gtest/gtest.h>
+#include <xxhash.h>
 
 #include <algorithm>
 
@@ -53,6 +54,15 @@ TEST(ExtentReader, ReturnsTheBlocksOfEachExtentOrTheDevicesError) {
 }
 
 // The stored format depends on these values. The expected CRC comes from its definition.
+TEST(SumTable, HasTheXxh3ValuesOfTheLibrarysPortableFunction) {
+  std::array<std::byte, kBlockBytes> bytes{};
+  for (std::size_t i = 0; i < bytes.size(); ++i) {
+    bytes[i] = static_cast<std::byte>(i * i / 7 + 1);
+    ASSERT_EQ(block_sum(meta::SumKind::kXxh3, bytes.data()),
+              static_cast<std::uint32_t>(XXH3_64bits(bytes.data(), bytes.size())));
+  }
+}
+
 TEST(SumTable, HasStandardCrc32cValuesThatDependOnTheWholeTable) {
   std::array<std::byte, kBlockBytes> bytes{};
   std::uint32_t expected = ~0U;

@@ -2,14 +2,12 @@
 
 #include <isa-l/crc.h>
 #include <xxhash.h>
-#if defined(__x86_64__) && __has_include(<xxh_x86dispatch.h>)
-#include <xxh_x86dispatch.h>  // makes XXH3 use the CPU's widest vectors
-#endif
 
 #include <bit>
 #include <cstring>
 
 #include "base/units.h"
+#include "block/xxh3_avx2.h"
 
 namespace etcfs::block {
 namespace {
@@ -28,6 +26,10 @@ std::uint32_t block_sum(meta::SumKind kind, const std::byte* block) {
   // The CPU's own prefetcher stops at each page, and does not follow ISA-L's three streams.
   for (std::size_t at = 0; at < kBlockBytes; at += 64) __builtin_prefetch(block + at);
   if (kind == meta::SumKind::kCrc32c) return block_crc(block);
+#if defined(__x86_64__)
+  if (__builtin_cpu_supports("avx2"))
+    return static_cast<std::uint32_t>(xxh3_avx2(block, kBlockBytes));
+#endif
   return static_cast<std::uint32_t>(XXH3_64bits(block, kBlockBytes));
 }
 
