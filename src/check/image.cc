@@ -204,16 +204,26 @@ Result<Image> load_once(meta::Kv& kv, const meta::Keys& keys, Nanos page_timeout
   image.revision = first.revision;  // all pages read there
   const Family counter =
       first.kvs.empty() ? Family{} : meta::decode_family_counter(first.kvs[0].value).value_or({});
+  meta::RangeReply page;
+  const auto add_page = [&] {
+    for (const meta::KeyValue& item : page.kvs) {
+      image.add(item);
+      if (on_key) on_key(image, item);
+    }
+  };
   for (auto& pages : meta::PagedRange::of_filesystem(keys, {.limit = page_keys}, counter))
     while (!pages.done()) {
-      ETCFS_TRY(const meta::RangeReply page,
-                kv.range(pages.request(), image.revision, rt::now() + page_timeout));
+      Result<meta::RangeReply> next = Reason::kUnknown;
+      rt::Group reader(rt::Runtime::current());
+      reader.spawn(
+          [&] { next = kv.range(pages.request(), image.revision, rt::now() + page_timeout); });
+      rt::yield();  // sends the request, so that etcd works while the previous page is decoded
+      add_page();
+      reader.wait();
+      ETCFS_TRY(page, std::move(next));
       pages.advance(page);
-      for (const meta::KeyValue& item : page.kvs) {
-        image.add(item);
-        if (on_key) on_key(image, item);
-      }
     }
+  add_page();
   return image;
 }
 

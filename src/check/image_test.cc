@@ -82,6 +82,24 @@ TEST_F(LoadImage, ReadsEverythingByPages) {
     });
 }
 
+TEST_F(LoadImage, RequestsTheNextPageWhileItDecodesOne) {
+  run([&](sim::SimKv& kv, sim::SimKvServer&) {
+    bool decoding = false;
+    std::uint64_t overlapping = 0;
+    Hooked hooked(kv, [&](int) {
+      rt::sleep_for(1ms);
+      if (decoding) ++overlapping;
+    });
+    auto image = load_image(hooked, t.keys, 5s, 1, [&](const Image&, const meta::KeyValue&) {
+      decoding = true;
+      rt::sleep_for(1s);
+      decoding = false;
+    });
+    ASSERT_TRUE(image);
+    EXPECT_GE(overlapping, image->key_count - 1);  // no request follows the last page
+  });
+}
+
 TEST_F(LoadImage, OtherFilesystemsAreNotRead) {
   run([&](sim::SimKv& kv, sim::SimKvServer& server) {
     put(server, "/etcfs/t0/i/0000000001/000000", "x");

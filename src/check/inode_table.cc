@@ -18,6 +18,7 @@ std::string_view StringPool::copy(std::string_view bytes) {
 }
 
 void InodeTable::add(Ino ino, meta::Inode inode) {
+  constexpr std::uint32_t kMaxRecordBytes = (1U << 28) - 1;
   Header head;
   for (const auto& [name, value] : inode.xattrs) {
     const auto bytes = static_cast<std::uint32_t>(meta::xattr_usage(name, value));
@@ -29,7 +30,9 @@ void InodeTable::add(Ino ino, meta::Inode inode) {
     inode.xattrs.clear();
   }
   std::string packed = encode(inode);
-  head.length = static_cast<std::uint32_t>(packed.size());
+  ETCFS_ASSERT(packed.size() <= kMaxRecordBytes);
+  head.length = packed.size() & kMaxRecordBytes;
+  head.type = inode.mode >> 12 & 15;
   packed.insert(0, reinterpret_cast<const char*>(&head), sizeof head);
   const std::size_t row = rows_up_to(ino);
   if (row > 0 && rows_[row - 1].ino == ino) return;

@@ -51,6 +51,9 @@ class InodeTable {
   bool contains(Ino ino) const { return row_of(ino).has_value(); }
   std::optional<meta::Inode> find(Ino ino) const;
   meta::Inode at(Ino ino) const;  // the inode must exist
+  // These two do not decode the record, which is most of the cost of an access.
+  Ino ino_in(std::size_t row) const { return rows_[row].ino; }
+  std::uint32_t type_in(std::size_t row) const { return header(row).type; }  // as in a Dirent
   // The metadata usage of the inode's extended attributes, kept or not; 0 if there is no inode.
   struct XattrUsage {
     std::uint32_t all = 0, user = 0;  // the latter of those in the namespace `user`
@@ -60,7 +63,7 @@ class InodeTable {
 
  private:
   struct Header {
-    std::uint32_t length = 0;
+    std::uint32_t length : 28 = 0, type : 4 = 0;
     XattrUsage xattrs;
   };
   struct Row {

@@ -44,6 +44,7 @@ std::set<VolumeId> uncountable_volumes(const Image& image) {
 
 std::map<VolumeId, volume::OwnerTally> tally_owners(const Image& image) {
   std::map<VolumeId, volume::OwnerTally> tallies;
+  if (image.owner_records.empty()) return tallies;
   for (const auto& [ino, inode] : image.inodes) {
     if (!image.owner_records.contains(inode.volume)) continue;
     volume::OwnerTally& tally = tallies[inode.volume];

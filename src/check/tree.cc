@@ -109,32 +109,33 @@ class Tree {
 
   void check_entry(Ino directory, const Entry& entry) {
     const Ino ino = entry.dirent.ino;
-    const auto target = find(ino);
+    const auto row = image_.inodes.row_of(ino);
     auto key = [&] { return keys_.dirent(directory, entry.name); };
     if (ino == kRootIno) {
       report(Code::kRootHasEntry, key(), "names the root directory");
       return;
     }
-    if (target && !is_dir(*target))
-      ++file_links_[*image_.inodes.row_of(ino)];
+    const std::uint32_t type = row ? image_.inodes.type_in(*row) : 0;
+    if (row && type != kDirectoryType)
+      ++file_links_[*row];
     else if (Links& links = links_[ino]; links.entries++ == 0)
       links.directory = directory;
     if (is_outside(ino))
       report(Code::kEntryVolume, key(),
              fmt::format("names inode {:016x}, which is outside the volume's ranges", ino.v));
-    if (!target && (is_outside(ino) || image_.broken.contains(keys_.inode(ino)))) {
+    if (!row && (is_outside(ino) || image_.broken.contains(keys_.inode(ino)))) {
       if (entry.dirent.type == kDirectoryType) ++links_[directory].subdirectories;
       return;
     }
-    if (!target) {
+    if (!row) {
       report(Code::kEntryWithoutInode, key(), fmt::format("names inode {:016x}", ino.v));
       return;
     }
-    if (is_dir(*target)) ++links_[directory].subdirectories;
-    if (entry.dirent.type != type_of(*target))
+    if (type == kDirectoryType) ++links_[directory].subdirectories;
+    if (entry.dirent.type != type)
       report(Code::kEntryType, key(),
              fmt::format("type {}, but inode {:016x} has mode {:o}", entry.dirent.type, ino.v,
-                         target->mode));
+                         image_.inodes.at(ino).mode));
   }
 
   void check_root() {
@@ -220,11 +221,12 @@ class Tree {
         report(Code::kFamilyBeyondCounter, std::move(key),
                fmt::format("{} {:010x}, the counter is at {:010x}", what, family.v, counter.v));
     };
-    for (const auto& [ino, inode] : image_.inodes) {
+    for (std::size_t row = 0; row < image_.inodes.size(); ++row) {
+      const Ino ino = image_.inodes.ino_in(row);
       if (ino.family() != last && ino.family() >= counter)
         check_one(ino.family(), "family", keys_.inode(ino));
-      else if (is_dir(inode) && inode.birth_family >= counter)
-        check_one(inode.birth_family, "allocation family", keys_.inode(ino));
+      else if (image_.inodes.type_in(row) == kDirectoryType)
+        check_one(image_.inodes.at(ino).birth_family, "allocation family", keys_.inode(ino));
       last = ino.family();
     }
     for (const Holder& lock : image_.locks)
@@ -253,7 +255,8 @@ class Tree {
       if (inode.birth_bound == 0)
         report(Code::kBirthBound, keys_.inode(ino), "the inode allocation limit is 0");
     }
-    for (const auto& [ino, inode] : image_.inodes) {
+    for (std::size_t row = 0; row < image_.inodes.size(); ++row) {
+      const Ino ino = image_.inodes.ino_in(row);
       auto it = births.find(ino.family());
       if (it == births.end() || it->second.second == 0 || ino.index() < it->second.second) continue;
       report(Code::kBirthBound, keys_.inode(ino),
