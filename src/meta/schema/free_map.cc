@@ -1,6 +1,9 @@
 #include "meta/schema/free_map.h"
 
+#include <endian.h>
+
 #include <bit>
+#include <cstring>
 #include <utility>
 
 #include "etcfs.pb.h"
@@ -47,14 +50,16 @@ std::string encode_chunk(std::string_view bits, std::uint64_t features) {
   const auto add_edge = [&](std::size_t block) {
     message.add_runs(static_cast<std::uint32_t>(block - std::exchange(previous, block)));
   };
-  unsigned last_bit = 0;
-  for (std::size_t at = 0; at < bits.size(); ++at) {
-    const unsigned byte = static_cast<unsigned char>(bits[at]);
-    for (unsigned edges = (byte ^ (byte << 1 | last_bit)) & 0xff; edges != 0; edges &= edges - 1) {
+  std::uint64_t last_bit = 0;
+  for (std::size_t at = 0; at < bits.size(); at += 8) {
+    std::uint64_t word = 0;
+    std::memcpy(&word, &bits[at], sizeof word);
+    word = le64toh(word);
+    for (std::uint64_t edges = word ^ (word << 1 | last_bit); edges != 0; edges &= edges - 1) {
       if (message.runs_size() == kMaxEdges) return encode_amap(bits);
       add_edge(8 * at + static_cast<std::size_t>(std::countr_zero(edges)));
     }
-    last_bit = byte >> 7;
+    last_bit = word >> 63;
   }
   if (last_bit != 0) add_edge(kArenaChunkBlocks);
   return message.runs().empty() ? encode_amap(bits) : message.SerializeAsString();
