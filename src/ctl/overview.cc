@@ -179,11 +179,10 @@ std::string quarantine_text(const Common& common, const std::vector<NodeInfo>& n
       out += node.name + ": if it still runs, it joins again when its fault ends; do not stop it\n";
   }
   if (!dead.empty())
-    out +=
-        "Once these hosts are off or detached from the device: " + common.command("fenced" + dead) +
-        '\n';
+    out += "Once each such host is off or detached from the device: " +
+           common.command("fenced" + dead) + '\n';
   if (!returned.empty())
-    out += "Once the former hosts are off or detached: " +
+    out += "Once each former host is off or detached: " +
            common.command("fenced --earlier" + returned) + '\n';
   return out;
 }

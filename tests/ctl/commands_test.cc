@@ -413,7 +413,7 @@ TEST_F(Ctl, StatesOfNodes) {
       "silent  silent  3      2       host1  10.0.0.1  0.1.0    1970-01-01T00:00:00Z  /mnt\n"
       "silent: suspended or just ended; it has its etcd lease but sends no heartbeats\n"
       "silent: 0 B in 1 arenas of earlier epochs cannot be used until its writes have ended\n"
-      "Once the former hosts are off or detached: etcfsctl fenced --earlier silent" +
+      "Once each former host is off or detached: etcfsctl fenced --earlier silent" +
           options() + "\n");
   Beating beating(server->endpoint(), keys().beat("alive"), "\\010\\002");
   while (get(keys().beat("alive")) == "(absent)") ::usleep(50'000);

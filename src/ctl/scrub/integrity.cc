@@ -11,7 +11,8 @@ namespace etcfs::ctl {
 
 std::string Integrity::text() const {
   std::string text;
-  if (damaged_files > 0) text += fmt::format("damaged files: {}; ", damaged_files);
+  if (damaged_files > 0)
+    text += fmt::format("damaged files: {}, counting each snapshot's copy; ", damaged_files);
   if (metadata_findings > 0)
     text += fmt::format("findings in the metadata: {}; ", metadata_findings);
   if (text.empty()) text = "no known damage; ";
