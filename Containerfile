@@ -1,4 +1,4 @@
-# Builds the image from source on any host: podman build -t localhost/etcfs:0.3.0 .
+# Builds the image from source on any host: podman build -t localhost/etcfs:0.4.0 .
 # On Debian 12, ./dev image builds the same image without pulling a base. See docs/containers.md.
 ARG BASE=docker.io/library/debian:12
 FROM ${BASE} AS build

@@ -19,7 +19,7 @@
 namespace etcfs::ctl {
 namespace {
 
-constexpr const char* kVersion = "0.3.0";
+constexpr const char* kVersion = "0.4.0";
 constexpr const char* kExitStatus =
     "Exit status: 0 done, 1 failed (one line on standard error says why), 2 wrong usage.";
 constexpr const char* kCheckExitStatus =
@@ -80,8 +80,7 @@ struct Parsed {
 };
 
 void add_mkfs(CLI::App& app, Parsed& p) {
-  CLI::App* sub =
-      app.add_subcommand("mkfs", "Create a filesystem on a shared disk and in etcd");
+  CLI::App* sub = app.add_subcommand("mkfs", "Create a filesystem on a shared disk and in etcd");
   add_common(*sub, p.common, true);
   sub->add_option("--device", p.mkfs.device,
                   "The shared block device (or an image file, for one node alone)")
@@ -116,8 +115,8 @@ void add_mkfs(CLI::App& app, Parsed& p) {
 }
 
 void add_check(CLI::App& app, Parsed& p) {
-  CLI::App* sub = app.add_subcommand(
-      "check", "Check all metadata for consistency, without changing anything");
+  CLI::App* sub =
+      app.add_subcommand("check", "Check all metadata for consistency, without changing anything");
   add_common(*sub, p.common, true);
   sub->add_option("--device", p.check.device,
                   "Also check this device's size, identity and stamp (default: that of the mount "
@@ -416,8 +415,7 @@ int run(int argc, const char* const* argv, std::ostream& out, std::ostream& err)
   add_plain(app, p, "upgrade",
             "Enable all features; cannot be undone, and earlier releases cannot mount then",
             &upgrade);
-  add_plain(app, p, "rescue",
-            "Make room in a full etcd (alarm NOSPACE); deletes no file", &rescue);
+  add_plain(app, p, "rescue", "Make room in a full etcd (alarm NOSPACE); deletes no file", &rescue);
   const std::vector<Verb> verbs = declared_verbs();
   for (const Verb& verb : verbs) add_verb(app, p, verb);
   add_targets(app, p);
@@ -427,7 +425,7 @@ int run(int argc, const char* const* argv, std::ostream& out, std::ostream& err)
   if (const auto r = put_command_first(app, args); !r) return usage_error(app, r.message(), err);
   try {
     app.parse(std::vector<std::string>(args.rbegin(), args.rend()));  // in CLI11's order
-  } catch (const CLI::Success& e) {  // --help, --version
+  } catch (const CLI::Success& e) {                                   // --help, --version
     app.exit(e, out, err);
     return 0;
   } catch (const CLI::ParseError& e) {

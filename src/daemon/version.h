@@ -1,5 +1,5 @@
 #pragma once
 
 namespace etcfs::daemon {
-inline constexpr const char* kVersion = "0.3.0";
+inline constexpr const char* kVersion = "0.4.0";
 }

@@ -576,7 +576,7 @@ TEST_F(Ctl, HelpAndVersion) {
         EXPECT_NE(outcome.out.find(option), std::string::npos) << args[0] << " " << option;
     }
   }
-  EXPECT_EQ(run({"--version"}).out, "etcfsctl 0.3.0\n");
+  EXPECT_EQ(run({"--version"}).out, "etcfsctl 0.4.0\n");
 }
 
 TEST_F(Ctl, EndpointsComeFromTheEnvironment) {
