@@ -98,7 +98,8 @@ std::string Keys::ballast(std::uint32_t n) const {
 std::string Keys::family_inodes(Family family) const {
   std::string out = all("i");
   append_hex(out, family.v, kFamilyDigits);
-  return out += '/';
+  out += '/';
+  return out;
 }
 std::string Keys::inode(Ino ino) const {
   std::string out = family_inodes(ino.family());
@@ -108,15 +109,19 @@ std::string Keys::inode(Ino ino) const {
 std::string Keys::entries(Ino directory) const {
   std::string out = all("d");
   append_hex(out, directory.v, kInoDigits);
-  return out += '/';
+  out += '/';
+  return out;
 }
 std::string Keys::dirent(Ino directory, std::string_view name) const {
-  return entries(directory) += name;
+  std::string out = entries(directory);
+  out += name;
+  return out;
 }
 std::string Keys::extents_of(Ino ino) const {
   std::string out = all("x");
   append_hex(out, ino.v, kInoDigits);
-  return out += '/';
+  out += '/';
+  return out;
 }
 std::string Keys::extents(Ino ino, std::uint32_t chunk) const {
   std::string out = extents_of(ino);
@@ -140,12 +145,14 @@ RecordStart record_start(std::string_view key) {
 std::string Keys::family_locks(Family family) const {
   std::string out = all("lock");
   append_hex(out, family.v, kFamilyDigits);
-  return out += '/';
+  out += '/';
+  return out;
 }
 std::string Keys::family_wants(Family family) const {
   std::string out = all("want");
   append_hex(out, family.v, kFamilyDigits);
-  return out += '/';
+  out += '/';
+  return out;
 }
 std::string Keys::lock(Family family, std::string_view node, Epoch epoch) const {
   std::string out = family_locks(family);
@@ -172,7 +179,8 @@ std::string Keys::want(Family family, std::string_view node, Epoch epoch) const 
 std::string Keys::holds(Ino ino) const {
   std::string out = all("hold");
   append_hex(out, ino.v, kInoDigits);
-  return out += '/';
+  out += '/';
+  return out;
 }
 std::string Keys::hold(Ino ino, std::string_view node) const { return holds(ino) += node; }
 std::string Keys::family_holds_first(Family family) const {
@@ -208,7 +216,8 @@ std::string Keys::arena(ArenaNo n) const {
 std::string Keys::arena_map(ArenaNo n) const {
   std::string out = all("amap");
   append_hex(out, n.v, kArenaDigits);
-  return out += '/';
+  out += '/';
+  return out;
 }
 std::string Keys::amap(ArenaNo n, std::uint32_t chunk) const {
   std::string out = arena_map(n);
@@ -218,7 +227,8 @@ std::string Keys::amap(ArenaNo n, std::uint32_t chunk) const {
 std::string Keys::arena_freed(ArenaNo n) const {
   std::string out = all("freed");
   append_hex(out, n.v, kArenaDigits);
-  return out += '/';
+  out += '/';
+  return out;
 }
 std::string Keys::freed(ArenaNo n, std::string_view unique) const {
   return arena_freed(n) += unique;
