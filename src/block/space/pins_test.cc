@@ -36,13 +36,14 @@ TEST(SpacePins, AnArenaLoadedBeforeThePinsTakesNoWriteInPlace) {
   });
 }
 
-TEST(SpacePins, AWriterDoesNotWaitForTheJobsOfLaterSnapshots) {
+TEST(SpacePins, AWriterWaitsOnlyForTheJobsOfEarlierSnapshots) {
   World w(1);
   w.run([&] {
     Node a(w, "a");
     a.start();
     const std::string earlier = kVolumeKeys.job(meta::JobKind::kRelease, kSnapshot);
-    const std::string later = kVolumeKeys.job(meta::JobKind::kSettle, kSnapshot);
+    const std::string settle = kVolumeKeys.job(meta::JobKind::kSettle, kSnapshot);
+    const std::string later = kVolumeKeys.job(meta::JobKind::kSettle, SnapshotId{kSnapshot.v + 1});
     const std::string job = meta::encode(meta::Job{"b", Epoch{1}});
     ASSERT_TRUE(w.server.txn({.success = {meta::PutOp{earlier, job}}}).done());
     rt::Group coordinator(rt::Runtime::current(), "coordinator");
@@ -50,8 +51,11 @@ TEST(SpacePins, AWriterDoesNotWaitForTheJobsOfLaterSnapshots) {
       rt::sleep_for(100ms);
       put_intent(w, false);
       ASSERT_TRUE(w.server.txn({.success = {meta::PutOp{later, job}}}).done());
-      rt::sleep_for(400ms);
-      ASSERT_TRUE(w.server.txn({.success = {meta::DeleteOp{earlier}}}).done());
+      rt::sleep_for(200ms);
+      ASSERT_TRUE(
+          w.server.txn({.success = {meta::DeleteOp{earlier}, meta::PutOp{settle, job}}}).done());
+      rt::sleep_for(200ms);
+      ASSERT_TRUE(w.server.txn({.success = {meta::DeleteOp{settle}}}).done());
     });
     const Time begin = rt::now();
     EXPECT_TRUE(a.space.end_snapshot(0).value());

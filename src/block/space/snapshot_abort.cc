@@ -1,5 +1,7 @@
 #include "block/space/snapshot_abort.h"
 
+#include <set>
+
 #include "base/log.h"
 
 namespace etcfs::block {
@@ -34,7 +36,8 @@ Result<void> end_snapshot_for_space(const SpaceSession& session, bool patient,
                                     const std::function<bool()>& delays_jobs) {
   const meta::VolumeKeys keys(session.keys());
   std::optional<Revision> first;  // a later intent is left to the caller's next attempt
-  std::optional<Revision> next;   // of that intent. So are the jobs after it, which may never end
+  std::optional<Revision> next;   // of that intent. So are the snapshots whose jobs begin after it
+  std::set<std::uint64_t> awaited;  // snapshots; a settle job follows their release job
   const Time begin = rt::now();
   for (Time until = begin + kReleaseTimeout; rt::now() < until;) {
     ETCFS_TRY(const auto jobs, session.read(prefix_range(session.keys().all("job"))));
@@ -48,13 +51,16 @@ Result<void> end_snapshot_for_space(const SpaceSession& session, bool patient,
             rt::now() > begin + (intent.reading ? kReadPatience : kFreezePatience))
           send_abort(session, intent, stored.mod_revision, "the device is full");
         until = std::min(rt::now(), begin + kReadPatience) + kReleaseTimeout;
+        awaited.insert(intent.snapshot.v);
         waiting = true;
       } else if (stored.key == keys.intent() && !next) {
         next = stored.create_revision;
       }
-      if (hurried || (next && stored.create_revision > *next)) continue;
-      waiting = waiting || stored.key.starts_with(keys.jobs(meta::JobKind::kRelease)) ||
-                stored.key.starts_with(keys.jobs(meta::JobKind::kSettle));
+      const auto key = keys.parse(stored.key);
+      if (!key || (key->job != meta::JobKind::kRelease && key->job != meta::JobKind::kSettle))
+        continue;
+      if (!next || stored.create_revision < *next) awaited.insert(key->number);
+      waiting = waiting || (!hurried && awaited.contains(key->number));
     }
     if (!waiting) break;
     rt::sleep_for(kPollInterval);
