@@ -701,6 +701,8 @@ REJOIN_MUTATIONS = [
     ("rejoin: a witness leaves no placeholder", PROOFS, "if (!erased.epochs.empty())", "if (false)", "AWitnessedLock"),
     ("rejoin: a contested range is proven", RECLAIM, "file.proofs.contested.contains(position)", "false",
      "EachReleased"),
+    ("rejoin: released locks refuse a request", "src/fs/advisory/list_router.cc", "!rejoining ||",
+     "!rejoining || rejoining ||", "ReleasedLocksRefuse"),
     ("rejoin: a lock covers no descendant", PROCESSES, "common != own.end() && common->id == wanted.id",
      "own.front().id == wanted.id", "ALostLockCovers"),
     ("rejoin: a lock covers no unidentified writer", PROCESSES, "!is_identified(ancestor)) return true;",

@@ -96,12 +96,11 @@ class Lockers {
       if (excludes(locker, request, other, other.wanted)) locker.contested = other.contested = true;
     fs::Caller caller;
     caller.interrupted = [until = rt::now() + time_below(4s)] { return rt::now() >= until; };
-    const Time began = rt::now();
     const int error = locker.node.call("lock", [&] {
       return locker.node.fs().setlk(caller, locker.file.ino, locker.file.handle, request, wait);
     });
     if (error != 0 && error != EWOULDBLOCK && error != EINTR) cluster_.require(error, "lock");
-    if (error == EWOULDBLOCK && !locker.contested && began >= fences_end_)
+    if (error == EWOULDBLOCK && !locker.contested)
       cluster_.fail("a lock was refused without a conflict on " + locker.node.host().name());
     return error;
   }
@@ -206,7 +205,7 @@ class Lockers {
   Cluster& cluster_;
   std::vector<Mount*> nodes_;
   std::deque<Locker> lockers_;
-  Time fences_end_{};  // a rejoining node briefly holds locks of its own
+  Time fences_end_{};
   rt::Group processes_{rt::Runtime::current(), "lockers"};
   int round_ = 0;
 };

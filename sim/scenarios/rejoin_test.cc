@@ -627,6 +627,44 @@ TEST(Rejoin, EachReleasedRangeHasItsOwnProof) {
   });
 }
 
+// A claims bytes 1 to 5 again while it repeats its write.
+TEST(Rejoin, ReleasedLocksRefuseNoRequestOfAnotherNode) {
+  for (const bool test : {false, true}) {
+    with_pair([test](Pair& p) {
+      const auto byte = [](std::uint64_t n) {
+        return LockRequest{.type = LockRequest::Type::kWrite, .start = n, .end = n, .owner = 1};
+      };
+      p.add_files({"lock"});
+      const File lock = p.a.open("e/lock", O_RDWR);
+      p.cut();
+      for (const std::uint64_t n : {1U, 5U}) EXPECT_EQ(p.a.lock(lock, byte(n)), 0);
+      EXPECT_EQ(p.a.write(p.data, 0, "new"), 0);
+      EXPECT_EQ(p.a.lock(lock, kUnlock), 0);
+      rt::sleep_for(5s);
+      bool rejoining = false;
+      p.cluster.etcd().set_observer([&](const meta::WatchEvent& event) {
+        rejoining = rejoining || event.kv.key.starts_with(p.cluster.keys().all("lock"));
+      });
+      p.a.kv().set_partitioned(false);
+      while (!rejoining) rt::sleep_for(100us);
+      p.cluster.etcd().set_observer({});
+      p.a.device().set_options({.turn = 4s});
+      rt::sleep_for(1s);
+      p.a.device().set_options({});
+      const File file = p.b.open("e/lock", O_RDWR);
+      const Time begin = rt::now();
+      if (test)
+        EXPECT_EQ(p.b.fs().getlk(file.ino, byte(3))->type, LockRequest::Type::kUnlock);
+      else
+        EXPECT_EQ(p.b.lock(file, byte(3)), 0);
+      EXPECT_GT(rt::now() - begin, 2s);
+      EXPECT_LT(rt::now() - begin, 4s);
+      p.a.await_rejoin(1);
+      EXPECT_EQ(p.b.get("d/data"), "new");
+    });
+  }
+}
+
 TEST(Rejoin, NamesEndAtTheFirstCoveredChange) {
   for (const bool data : {false, true}) {
     with_pair([data](Pair& p) {

@@ -30,8 +30,7 @@ Result<void> Advisory::lock(const Caller& caller, Ino ino, const LockRequest& re
   if (wait) lock.serial = node_.next_wait_serial();
   const LockFileUse file(files_, ino);
   local_.begin_conversion(ino, lock);
-  ETCFS_TRY(const LockOutcome outcome,
-            router_.run(*file, {LockOp::Kind::kLock, lock}, ListChange::Refusal::kIsAnError));
+  ETCFS_TRY(const LockOutcome outcome, router_.request(*file, {LockOp::Kind::kLock, lock}, caller));
   switch (outcome.result) {
     case Locked::kYes:
       return {};
@@ -78,7 +77,7 @@ void Advisory::drop_owner(Ino ino, LockRequest::Kind kind, std::uint64_t owner) 
 Result<LockRequest> Advisory::find(Ino ino, const LockRequest& request) {
   const LockFileUse file(files_, ino);
   const LockOp test{LockOp::Kind::kTest, node_.lock_of(request)};
-  ETCFS_TRY(const LockOutcome outcome, router_.run(*file, test, ListChange::Refusal::kIsAnError));
+  ETCFS_TRY(const LockOutcome outcome, router_.request(*file, test, {}));
   LockRequest out = outcome.conflict ? request_of(*outcome.conflict) : request;
   if (!outcome.conflict) out.type = LockRequest::Type::kUnlock;
   if (outcome.conflict && !node_.ours(*outcome.conflict)) out.pid = 0;  // no process of this node

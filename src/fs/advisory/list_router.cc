@@ -5,6 +5,7 @@ namespace {
 constexpr Nanos kLook = 50ms;  // how often a wait looks for a signal
 // Given up so soon after it was locked, a file is meant to be shared: its key is put even if empty.
 constexpr Nanos kLately = 200ms;
+constexpr Nanos kRejoinPatience = 30s;
 }  // namespace
 
 ListMode& ListRouter::mode_of(const LockFile& file) const {
@@ -28,6 +29,15 @@ Result<LockOutcome> ListRouter::change(LockFile& file, const ListChange& change)
 
 Result<LockOutcome> ListRouter::run(LockFile& file, const LockOp& op, ListChange::Refusal refusal) {
   return change(file, {[&op](AdvisoryLocks& list) { return apply(list, op); }, refusal, &op});
+}
+
+Result<LockOutcome> ListRouter::request(LockFile& file, const LockOp& op, const Caller& caller) {
+  for (const Time until = rt::now() + kRejoinPatience;; rt::sleep_for(kLook)) {
+    ETCFS_TRY(LockOutcome outcome, run(file, op, ListChange::Refusal::kIsAnError));
+    const bool rejoining = outcome.conflict && outcome.conflict->owner == kReleasedOwner;
+    if (!rejoining || rt::now() >= until || (caller.interrupted && caller.interrupted()))
+      return outcome;
+  }
 }
 
 // The wait ends when its entry leaves the list. Only a grant or this fiber removes the entry.

@@ -23,6 +23,9 @@ class ListRouter {
   // the last one counts. A refusal is only reported of a list that was current during the call.
   Result<LockOutcome> change(LockFile& file, const ListChange& change);
   Result<LockOutcome> run(LockFile& file, const LockOp& op, ListChange::Refusal refusal);
+  // Runs a process's kLock or kTest. While only a rejoining node's released locks refuse it, it is
+  // repeated for a limited time.
+  Result<LockOutcome> request(LockFile& file, const LockOp& op, const Caller& caller);
   Result<void> wait(LockFile& file, const AdvisoryLock& lock, const Caller& caller);
 
   // Neither blocks. See Advisory.

@@ -93,9 +93,13 @@ bool same_wait(const AdvisoryLock& a, const AdvisoryLock& b) {
 }
 
 const AdvisoryLock* find_conflict(const AdvisoryLocks& list, const AdvisoryLock& lock) {
-  for (const AdvisoryLock& h : list.held)
-    if (conflict(h, lock)) return &h;
-  return nullptr;
+  const AdvisoryLock* found = nullptr;
+  for (const AdvisoryLock& h : list.held) {
+    if (!conflict(h, lock)) continue;
+    found = &h;
+    if (h.owner != kReleasedOwner) break;
+  }
+  return found;
 }
 
 bool waits(const AdvisoryLocks& list, const AdvisoryLock& lock) {

@@ -35,13 +35,17 @@ void add_placeholder(AdvisoryLocks& list, const AdvisoryLock& placeholder);
 // The same for the whole file, and both kinds of lock.
 void add_placeholders(AdvisoryLocks& list, const NodeName& node, Epoch epoch, Placeholder kind);
 
+// The owner of the released locks that a node holds again while it rejoins. No process has them.
+// The kernel's owners are scrambled pointers.
+inline constexpr std::uint64_t kReleasedOwner = 0;
+
 bool overlap(const AdvisoryLock& a, const AdvisoryLock& b);
 bool same_owner(const AdvisoryLock& a, const AdvisoryLock& b);
 bool conflict(const AdvisoryLock& a, const AdvisoryLock& b);
 // The same wait of the same node.
 bool same_wait(const AdvisoryLock& a, const AdvisoryLock& b);
 
-// The first held lock in the way of `lock`; null: none.
+// The first held lock in the way of `lock`; one of kReleasedOwner only if no other is. Null: none.
 const AdvisoryLock* find_conflict(const AdvisoryLocks& list, const AdvisoryLock& lock);
 bool waits(const AdvisoryLocks& list, const AdvisoryLock& lock);
 // True: somebody who conflicts was there first. Who came first does not matter to a process that

@@ -23,7 +23,9 @@ LockOutcome apply(AdvisoryLocks& list, const LockOp& op) {
   const AdvisoryLock& lock = op.lock;
   switch (op.kind) {
     case LockOp::Kind::kLock:
-      return {request_lock(list, lock)};
+      if (const Locked result = request_lock(list, lock); result != Locked::kRefused)
+        return {result};
+      return {Locked::kRefused, *find_conflict(list, lock)};
     case LockOp::Kind::kUnlock:
       if (needs_room_to_drop(list, lock)) return {Locked::kNoRoom};
       if (drop(list, lock)) grant(list);

@@ -30,7 +30,7 @@ struct LockOp {
 
 struct LockOutcome {
   Locked result = Locked::kYes;
-  std::optional<AdvisoryLock> conflict;    // of kTest
+  std::optional<AdvisoryLock> conflict;    // of a refused kLock or kTest
   std::optional<AdvisoryLock> found_free;  // what a kTest without a conflict has asked for
 };
 

@@ -8,12 +8,6 @@
 #include "base/log.h"
 
 namespace etcfs::fs {
-namespace {
-
-// The kernel's owners are scrambled pointers.
-constexpr std::uint64_t kReleasedOwner = 0;
-
-}  // namespace
 
 LockReclaimer::LockReclaimer(const Deps& deps, const EndedEpoch& ended, InodeVersions& versions)
     : d_(deps), versions_(versions) {
