@@ -120,7 +120,7 @@ Result<MountedVolume> resolve_volume(const std::string& path) {
   if (reply.error != 0 && reply.error != ENOENT) return invalid(reply.message);
   for (const meta::VolumeInfo& volume : reply.volumes)
     if (volume.id == id && !volume.removing) return MountedVolume{directory.mountpoint, volume};
-  return invalid(path + ": not the root directory of a volume");
+  return invalid(path + ": not the root directory of a volume; see 'etcfsctl volume list'");
 }
 
 Result<MountedSnapshot> resolve_snapshot(const std::string& path) {
