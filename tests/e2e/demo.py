@@ -42,6 +42,8 @@ def write_shell_settings() -> None:
 
 
 def change_node(verb: str, node: str) -> None:
+    if node not in ("a", "b"):
+        raise testbed.BedError(f"there is no node {node!r}; the nodes are a and b")
     if not DIR.exists():
         raise testbed.BedError("the demo does not run; start it with ./dev demo")
     check_directory()
@@ -49,6 +51,8 @@ def change_node(verb: str, node: str) -> None:
     if verb == "kill":
         bed.kill(node)
         print(f"killed node-{node} and removed its dead mount")
+    elif testbed.mounts_under(bed.mountpoint(node)) and bed.pid(node) is not None:
+        raise testbed.BedError(f"node-{node} is mounted already")
     else:
         print(f"mounted node-{node} at {bed.remount(node)}")
 
@@ -107,9 +111,9 @@ Next, docs/tutorial.md kills a node, takes a snapshot and recovers a damaged fil
 def main(argv):
     if argv == ["stop"]:
         return 0 if stop() else 1
-    if len(argv) == 2 and argv[0] in ("kill", "mount") and argv[1] in ("a", "b"):
+    if len(argv) == 2 and argv[0] in ("kill", "mount"):
         try:
-            change_node(*argv)
+            change_node(argv[0], argv[1].removeprefix("node-"))
         except testbed.BedError as e:
             sys.exit(f"demo: {e}")
         return 0

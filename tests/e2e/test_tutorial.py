@@ -14,9 +14,16 @@ class Tutorial(unittest.TestCase):
     def test_each_command_prints_what_the_page_shows(self):
         directory = testbed.beds_root().resolve() / f"etcfs-tutorial-{os.getpid()}"
         self.addCleanup(os.close, cleanup.start_janitor(directory, testbed.Case.deadline_s))
-        started = testbed.run([sys.executable, testbed.REPO / "tests/e2e/demo.py", "start"],
-                              env={**os.environ, "ETCFS_DEMO_DIR": str(directory)})
-        self.assertIn("docs/tutorial.md", started.stdout.splitlines()[-1])
+
+        def demo(*words, check=True):
+            return testbed.run([sys.executable, testbed.REPO / "tests/e2e/demo.py", *words], check=check,
+                               env={**os.environ, "ETCFS_DEMO_DIR": str(directory)})
+
+        self.assertIn("docs/tutorial.md", demo("start").stdout.splitlines()[-1])
+        for cause, *words in (("node-a is mounted already", "mount", "node-a"), ("no node 'c'", "kill", "c")):
+            refused = demo(*words, check=False)
+            self.assertEqual(1, refused.returncode)
+            self.assertIn(cause, refused.stdout)
 
         commands = guides.transcript("tutorial", {"/tmp/etcfs-demo": str(directory)})
         page = (testbed.REPO / "docs/tutorial.md").read_text()
