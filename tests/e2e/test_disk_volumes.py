@@ -93,15 +93,24 @@ class Listing(DiskCase):
         (on_a / "d").mkdir()
         (on_a / "d/born").write_text("elsewhere")
         (on_a / "d/born").rename(on_a / 'a "name"\n')
+        families = [f"{path.stat().st_ino >> 24:010x}" for path in (on_a, on_a / "d", many)]
+
+        def lock_keys(node):
+            """Not of all directories, because the volumes of earlier tests may still be being deleted."""
+            prefixes = [f"/etcfs/{self.bed.fs}/lock/{family}/node-{node}/" for family in families]
+            return {key for prefix in prefixes
+                    for key in self.etcdctl("get", "--prefix", prefix, "--keys-only").split()}
+
         with open(on_a / "disk", "wb") as disk:
             disk.truncate(1 << 40)
             self.ctl("sync", self.a)
             self.report("volume", "list", self.b)
-            locks = self.etcdctl("get", "--prefix", f"/etcfs/{self.bed.fs}/lock/", "--keys-only")
+            before = lock_keys("b")
             found = {volume["name"]: ({file["name"]: file["size_bytes"] for file in volume["files"]},
                                       volume["more_names"])
                      for volume in self.report("volume", "list", self.b, "--files")["volumes"]}
-            self.assertEqual(locks, self.etcdctl("get", "--prefix", f"/etcfs/{self.bed.fs}/lock/", "--keys-only"))
+            self.assertEqual(set(), lock_keys("b") - before)
+            self.assertEqual(set(families), {key.split("/")[4] for key in lock_keys("a")})
         self.assertEqual({"v": ({'a "name"\n': 9, "disk": 1 << 40}, False), "empty": ({}, False),
                           "many": ({f"{number:02}": number for number in range(16)}, True)}, found)
         self.assertRegex(self.ctl("volume", "list", self.b, "v", "--files").stdout, rf"1.0+ TiB .* {on_b}/disk\n")
