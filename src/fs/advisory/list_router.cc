@@ -5,7 +5,7 @@ namespace {
 constexpr Nanos kLook = 50ms;  // how often a wait looks for a signal
 // Given up so soon after it was locked, a file is meant to be shared: its key is put even if empty.
 constexpr Nanos kLately = 200ms;
-constexpr Nanos kRejoinPatience = 30s;
+constexpr Nanos kRepeatFor = 30s;  // while another node rejoins
 }  // namespace
 
 ListMode& ListRouter::mode_of(const LockFile& file) const {
@@ -32,7 +32,7 @@ Result<LockOutcome> ListRouter::run(LockFile& file, const LockOp& op, ListChange
 }
 
 Result<LockOutcome> ListRouter::request(LockFile& file, const LockOp& op, const Caller& caller) {
-  for (const Time until = rt::now() + kRejoinPatience;; rt::sleep_for(kLook)) {
+  for (const Time until = rt::now() + kRepeatFor;; rt::sleep_for(kLook)) {
     ETCFS_TRY(LockOutcome outcome, run(file, op, ListChange::Refusal::kIsAnError));
     const bool rejoining = outcome.conflict && outcome.conflict->owner == kReleasedOwner;
     if (!rejoining || rt::now() >= until || (caller.interrupted && caller.interrupted()))
