@@ -16,7 +16,6 @@ void getlk(Request& req) {
 void setlk(Request& req) {
   const auto& in = req.arg<fuse_lk_in>();
   const bool wait = req.opcode() == FUSE_SETLKW;
-  if (wait) req.end_on_signal();
   req.result(req.fs().setlk(req.caller(), req.ino(), in.fh, to_lock_request(in), wait));
 }
 

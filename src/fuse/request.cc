@@ -24,10 +24,7 @@ Request::Request(Connection& connection, const fuse_in_header& header,
       credentials_ = read_credentials(caller_.pid, caller_.uid);
     return credentials_ ? &*credentials_ : nullptr;
   };
-  caller_.interrupted = [this] {
-    if (ends_on_signal_) return watched_.abandoned() || watched_.interrupted();
-    return watched_.interrupted() && is_dying(caller_.pid);
-  };
+  caller_.interrupted = [this] { return watched_.abandoned() || watched_.interrupted(); };
 }
 
 bool Request::reply(int err, ReplyParts payload) {

@@ -60,8 +60,6 @@ class Request {
   const char* after(std::size_t argument_bytes) const { return &arg<char>() + argument_bytes; }
 
   void set_umask(std::uint32_t mask) { caller_.umask = mask; }
-  // Any signal ends the wait for a lock. Other requests complete unless their caller is dying.
-  void end_on_signal() { ends_on_signal_ = true; }
   // True if the handler has sent no reply, because the node's epoch was over before it began.
   bool must_repeat() const { return must_repeat_; }
 
@@ -86,7 +84,7 @@ class Request {
   const KillWatch::Watched& watched_;
   fs::Filesystem* const fs_;
   block::Buffer* const written_;
-  bool replied_ = false, must_repeat_ = false, ends_on_signal_ = false;
+  bool replied_ = false, must_repeat_ = false;
   fs::Caller caller_;
   bool credentials_read_ = false;
   std::optional<fs::Credentials> credentials_;

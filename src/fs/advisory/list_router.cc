@@ -1,5 +1,7 @@
 #include "fs/advisory/list_router.h"
 
+#include "rt/cancel.h"
+
 namespace etcfs::fs {
 namespace {
 constexpr Nanos kLook = 50ms;  // how often a wait looks for a signal
@@ -35,8 +37,9 @@ Result<LockOutcome> ListRouter::request(LockFile& file, const LockOp& op, const 
   for (const Time until = rt::now() + kRepeatFor;; rt::sleep_for(kLook)) {
     ETCFS_TRY(LockOutcome outcome, run(file, op, ListChange::Refusal::kIsAnError));
     const bool rejoining = outcome.conflict && outcome.conflict->owner == kReleasedOwner;
-    if (!rejoining || rt::now() >= until || (caller.interrupted && caller.interrupted()))
-      return outcome;
+    if (!rejoining || rt::now() >= until) return outcome;
+    if (rt::cancelled() || (caller.interrupted && caller.interrupted()))
+      return Reason::kInterrupted;
   }
 }
 
