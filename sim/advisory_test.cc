@@ -339,6 +339,22 @@ TEST(Advisory, ClosingDropsWhatTheProcessHas) {
   });
 }
 
+// The kernel sends no unlock if another thread has closed the descriptor of a waiting request.
+TEST(Advisory, ReleaseDropsALockThatWasGrantedAfterTheClose) {
+  run([](Bed& bed) {
+    Machine &a = bed.boot("a"), &b = bed.boot("b");
+    ASSERT_TRUE(a.set(lock(1)));
+    const Call& waiting = bed.start(b, lock(2));
+    rt::sleep_for(std::chrono::milliseconds(500));
+    ASSERT_TRUE(b.fs().flush(b.file, b.handle, 2));
+    ASSERT_TRUE(a.set(unlock(1)));
+    rt::sleep_for(std::chrono::milliseconds(500));
+    ASSERT_TRUE(waiting.ok());
+    ASSERT_TRUE(b.fs().release(b.file, b.handle, 0));
+    EXPECT_TRUE(a.set(lock(1)));
+  });
+}
+
 // New readers do not pass a writer who waits; but one who has a lock may be whom the writer waits
 // for.
 TEST(Advisory, WhoComesLaterWaitsLonger) {

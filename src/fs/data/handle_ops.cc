@@ -114,8 +114,10 @@ Result<void> HandleOps::setlk(const Caller& caller, Ino ino, Handle handle,
     return renewed;
   }
   origin.since = rt::now();
-  if (locked) d_.advisory.note_granted(ino, request, origin);
-  return locked;
+  if (!locked) return locked;
+  d_.opens.add_lock_owner(handle, request.owner);  // a close during the wait has removed it
+  d_.advisory.note_granted(ino, request, origin);
+  return {};
 }
 
 // Blocks for a new process, which may exit as soon as it has its reply.
