@@ -703,6 +703,8 @@ REJOIN_MUTATIONS = [
      "EachReleased"),
     ("rejoin: released locks refuse a request", "src/fs/advisory/list_router.cc", "!rejoining ||",
      "!rejoining || rejoining ||", "ReleasedLocksRefuse"),
+    ("rejoin: a held lock displaces a released one", "src/fs/advisory/lock_list.cc", "!meta::released_beside_own(a, b)",
+     "true", "ReleasedLocksAreHeld"),
     ("rejoin: a lock covers no descendant", PROCESSES, "common != own.end() && common->id == wanted.id",
      "own.front().id == wanted.id", "ALostLockCovers"),
     ("rejoin: a lock covers no unidentified writer", PROCESSES, "!is_identified(ancestor)) return true;",

@@ -7,97 +7,10 @@
 #include "fs/filesystem.h"
 #include "sim/fakes/sim_device.h"
 #include "sim/fakes/sim_kv.h"
-#include "sim/scenarios/forward_fixture.h"
+#include "sim/scenarios/rejoin_fixture.h"
 
 namespace etcfs::sim {
 namespace {
-
-using fs::LockRequest;
-constexpr LockRequest kExclusive{.type = LockRequest::Type::kWrite, .owner = 1};
-constexpr LockRequest kShared{.type = LockRequest::Type::kRead, .owner = 1};
-constexpr LockRequest kUnlock{.owner = 1};
-constexpr LockRequest kWholeFlock{
-    .kind = LockRequest::Kind::kFlock, .type = LockRequest::Type::kWrite, .owner = 1};
-using Pid = SimProcesses::Pid;
-using Pids = std::set<Pid>;
-
-// Node A has synced the files "d/lock" and "d/data", and B has not used them.
-struct Pair {
-  explicit Pair(Cluster& c) : cluster(c), a(c.mount("a")), b(c.mount("b")) {
-    EXPECT_EQ(a.mkdir("d"), 0);
-    a.put("d/data", "old");
-    lock = a.open("d/lock", O_RDWR | O_CREAT);
-    data = a.open("d/data", O_RDWR);
-    EXPECT_EQ(a.syncfs(), 0);
-  }
-  void cut() { a.kv().set_partitioned(true); }
-  void heal() {
-    rt::sleep_for(5s);
-    a.kv().set_partitioned(false);
-    a.await_rejoin(1);
-  }
-  // A writeback that begins now ends after the fence. The partition heals by itself.
-  void cut_with_slow_device() {
-    cut();
-    a.device().set_options({.turn = 7s});
-    b.spawn([this] {
-      rt::sleep_for(5s);
-      a.device().set_options({});
-      a.kv().set_partitioned(false);
-    });
-  }
-  void lock_on_b(const LockRequest& request) {
-    const File file = b.open("d/lock", O_RDWR);
-    EXPECT_EQ(b.lock(file, request, /*wait=*/true), 0);
-    EXPECT_EQ(b.try_close(file, request.owner), 0);
-  }
-  bool b_is_locked_out() { return b.lock(b.open("d/lock", O_RDWR), kExclusive) == EWOULDBLOCK; }
-  void compact() { EXPECT_TRUE(b.kv().compact(cluster.etcd().revision(), rt::now() + 5s)); }
-
-  // For processes of A. Each call happens at a time of its own.
-  Pid fork(Pid parent = 0) { return a.processes().fork(parent); }
-  void as(Pid pid, const std::function<int()>& call) {
-    a.as_process(pid, [&] { EXPECT_EQ(call(), 0); });
-    rt::sleep_for(1ms);
-  }
-  File open_as(Pid pid, const std::string& path) {
-    File file;
-    as(pid, [&] { return a.try_open(path, O_RDWR, file); });
-    return file;
-  }
-  File lock_as(Pid pid, const std::string& path, const LockRequest& request = kExclusive) {
-    const File file = open_as(pid, path);
-    as(pid, [&] { return a.lock(file, request); });
-    return file;
-  }
-  void write_as(Pid pid, const std::string& path) {
-    const File file = open_as(pid, path);
-    as(pid, [&] { return a.write(file, 0, "new"); });
-    a.close(file);
-  }
-  void add_files(const NameList& names) {  // in "e"
-    EXPECT_EQ(a.mkdir("e"), 0);
-    for (const std::string& name : names) a.put("e/" + name, "old");
-    EXPECT_EQ(a.syncfs(), 0);
-  }
-  NameList written_files() {
-    NameList names = b.list("e");
-    std::erase_if(names, [this](const std::string& name) { return b.get("e/" + name) != "new"; });
-    return names;
-  }
-
-  Cluster& cluster;
-  Mount& a;
-  Mount& b;
-  File lock, data;
-};
-
-void with_pair(const std::function<void(Pair&)>& script, bool in_place = false) {
-  scenario({.in_place = in_place, .rejoin = true, .operation_limit = 60s}, [&](Cluster& cluster) {
-    Pair pair(cluster);
-    script(pair);
-  });
-}
 
 TEST(Rejoin, AWitnessProvesTheLockAfterReadsAndACompaction) {
   with_pair([](Pair& p) {
@@ -207,22 +120,6 @@ TEST(Rejoin, ATestSeesALockThatTheWatchHasNotDelivered) {
   });
 }
 
-TEST(Rejoin, AChangeUnderAReleasedLockNeedsThatLockToo) {
-  for (const bool conflict : {false, true}) {
-    with_pair([conflict](Pair& p) {
-      p.cut();
-      EXPECT_EQ(p.a.lock(p.lock, kExclusive), 0);
-      EXPECT_EQ(p.a.write(p.data, 0, "new"), 0);
-      EXPECT_EQ(p.a.lock(p.lock, kUnlock), 0);
-      if (conflict) p.lock_on_b(kExclusive);
-      p.heal();
-      EXPECT_FALSE(p.a.holds_lost_lock(p.lock));
-      EXPECT_FALSE(p.b_is_locked_out());
-      EXPECT_EQ(p.b.get("d/data"), conflict ? "old" : "new");
-    });
-  }
-}
-
 TEST(Rejoin, ALockFileThatBothNodesCreatedIsLostWithItsChanges) {
   with_pair([](Pair& p) {
     EXPECT_EQ(p.a.mkdir("locks"), 0);
@@ -319,26 +216,6 @@ TEST(Rejoin, ATruncateAfterALostCopyIsNotRepeated) {
     p.heal();
     EXPECT_EQ(p.b.get("d/data"), "old");
   });
-}
-
-TEST(Rejoin, ARemovedLockFileIsNoProofIfAnotherNodeCreatedItAgain) {
-  for (const bool conflict : {false, true}) {
-    with_pair([conflict](Pair& p) {
-      EXPECT_EQ(p.a.lock(p.lock, kExclusive), 0);
-      EXPECT_EQ(p.a.write(p.data, 0, "new"), 0);
-      EXPECT_EQ(p.a.unlink("d/lock"), 0);
-      EXPECT_EQ(p.a.try_close(p.lock, kExclusive.owner), 0);
-      rt::sleep_for(300ms);  // the removal commits, the data stays buffered
-      p.cut();
-      rt::sleep_for(5s);
-      if (conflict) {
-        EXPECT_EQ(p.b.create("d/lock"), 0);
-        EXPECT_EQ(p.b.syncfs(), 0);
-      }
-      p.heal();
-      EXPECT_EQ(p.b.get("d/data"), conflict ? "old" : "new");
-    });
-  }
 }
 
 TEST(Rejoin, OnlyTheOwnerOfAContestedRangeLosesItsLock) {
@@ -578,91 +455,6 @@ TEST(Rejoin, ALostLockCoversItsHoldersTheirDescendantsAndUnidentifiedWriters) {
     EXPECT_EQ(p.written_files(), (NameList{"before", "parent", "sibling"}));
     EXPECT_EQ(p.a.processes().stopped(), (Pids{holder, receiver}));
   });
-}
-
-// As in `(flock 9; echo new > file) 9> lock`.
-TEST(Rejoin, AReleasedLockCoversTheShellButNotAnotherLocksHolder) {
-  for (const bool identified : {true, false}) {
-    with_pair([identified](Pair& p) {
-      p.add_files({"primary", "shell"});
-      const Pid primary = p.fork(), shell = p.fork();
-      const File lock = p.open_as(shell, "d/lock");
-      p.cut();
-      p.heal();  // the next epoch still knows who has opened the file
-      for (const char* path : {"d/lock", "e/primary", "e/shell"}) p.a.put(path, "old");
-      p.lock_as(primary, "e/primary");
-      EXPECT_EQ(p.a.syncfs(), 0);
-      p.cut();
-      p.as(identified ? p.fork(shell) : 0, [&] { return p.a.lock(lock, kWholeFlock); });
-      p.write_as(shell, "e/shell");
-      EXPECT_EQ(p.a.try_close(lock, kWholeFlock.owner), 0);
-      p.write_as(primary, "e/primary");
-      p.lock_on_b(kWholeFlock);
-      p.heal();
-      p.a.await_rejoin(2);
-      EXPECT_EQ(p.written_files(), identified ? NameList{"primary"} : NameList{});
-      EXPECT_EQ(p.a.processes().stopped(), identified ? Pids{} : Pids{primary});
-    });
-  }
-}
-
-TEST(Rejoin, EachReleasedRangeHasItsOwnProof) {
-  with_pair([](Pair& p) {
-    p.add_files({"1", "2"});
-    const auto byte = [](std::uint64_t n) {
-      return LockRequest{.type = LockRequest::Type::kWrite, .start = n, .end = n, .owner = n};
-    };
-    EXPECT_EQ(p.a.lock(p.lock, byte(3)), 0);
-    rt::sleep_for(1s);
-    p.cut();
-    for (const std::uint64_t n : {1U, 2U}) {
-      const Pid pid = p.fork();
-      const File lock = p.lock_as(pid, "d/lock", byte(n));
-      p.write_as(pid, "e/" + std::to_string(n));
-      EXPECT_EQ(p.a.try_close(lock, n), 0);
-    }
-    p.lock_on_b(byte(1));
-    p.heal();
-    EXPECT_EQ(p.written_files(), NameList{"2"});
-  });
-}
-
-// A claims bytes 1 to 5 again while it repeats its write.
-TEST(Rejoin, ReleasedLocksRefuseNoRequestOfAnotherNode) {
-  for (const bool test : {false, true}) {
-    with_pair([test](Pair& p) {
-      const auto byte = [](std::uint64_t n) {
-        return LockRequest{.type = LockRequest::Type::kWrite, .start = n, .end = n, .owner = 1};
-      };
-      p.add_files({"lock"});
-      const File lock = p.a.open("e/lock", O_RDWR);
-      p.cut();
-      for (const std::uint64_t n : {1U, 5U}) EXPECT_EQ(p.a.lock(lock, byte(n)), 0);
-      EXPECT_EQ(p.a.write(p.data, 0, "new"), 0);
-      EXPECT_EQ(p.a.lock(lock, kUnlock), 0);
-      rt::sleep_for(5s);
-      bool rejoining = false;
-      p.cluster.etcd().set_observer([&](const meta::WatchEvent& event) {
-        rejoining = rejoining || event.kv.key.starts_with(p.cluster.keys().all("lock"));
-      });
-      p.a.kv().set_partitioned(false);
-      while (!rejoining) rt::sleep_for(100us);
-      p.cluster.etcd().set_observer({});
-      p.a.device().set_options({.turn = 4s});
-      rt::sleep_for(1s);
-      p.a.device().set_options({});
-      const File file = p.b.open("e/lock", O_RDWR);
-      const Time begin = rt::now();
-      if (test)
-        EXPECT_EQ(p.b.fs().getlk(file.ino, byte(3))->type, LockRequest::Type::kUnlock);
-      else
-        EXPECT_EQ(p.b.lock(file, byte(3)), 0);
-      EXPECT_GT(rt::now() - begin, 2s);
-      EXPECT_LT(rt::now() - begin, 4s);
-      p.a.await_rejoin(1);
-      EXPECT_EQ(p.b.get("d/data"), "new");
-    });
-  }
 }
 
 TEST(Rejoin, NamesEndAtTheFirstCoveredChange) {

@@ -6,6 +6,7 @@
 
 #include "check/paths.h"
 #include "meta/schema/features.h"
+#include "meta/schema/released_locks.h"
 #include "tests/fixtures/test_image.h"
 
 namespace etcfs::check {
@@ -525,6 +526,19 @@ TEST_F(Check, AdvisoryLocksThatExcludeEachOther) {
   expect({});
   locks.held[1].node = "a";  // one owner, twice
   locks.held[1].epoch = Epoch{2};
+  t.kvs[k.plock(t.f)] = encode(locks);
+  expect({with("advisory-conflict", k.plock(t.f))});
+}
+TEST_F(Check, ReleasedLocksMayOverlapOnlyTheLocksOfTheirNode) {
+  auto locks = TestImage::advisory();
+  const meta::AdvisoryLock other_node = locks.held[1];
+  locks.held[1] = locks.held[0];
+  locks.held[0].owner = meta::kReleasedOwner;
+  locks.held[1].owner = 7;
+  t.kvs[k.plock(t.f)] = encode(locks);
+  expect({});
+  locks.held[1].node = other_node.node;
+  locks.held[1].epoch = other_node.epoch;
   t.kvs[k.plock(t.f)] = encode(locks);
   expect({with("advisory-conflict", k.plock(t.f))});
 }

@@ -7,6 +7,7 @@
 #include <set>
 
 #include "check/check.h"
+#include "meta/schema/released_locks.h"
 
 namespace etcfs::check {
 namespace {
@@ -111,6 +112,7 @@ class Holders {
   bool advisory_conflict(const meta::AdvisoryLock& a, const meta::AdvisoryLock& b) const {
     if (a.flock != b.flock || a.start > b.end || b.start > a.end) return false;
     if (!current(a.node, a.epoch) || !current(b.node, b.epoch)) return false;
+    if (meta::released_beside_own(a, b)) return false;
     const bool same_owner = a.node == b.node && a.owner == b.owner;
     return same_owner || a.exclusive || b.exclusive;  // an owner has a byte once
   }

@@ -34,8 +34,7 @@ LockProofs proofs_of(const LockNode& node, const LockFile& file, const LockClaim
 LockOutcome retake(const LockNode& node, const LockClaim& claim, AdvisoryLocks& list,
                    LockProofs& proofs) {
   const auto conflicts = [&](const LockRequest& request) {
-    const AdvisoryLock* other = find_conflict(list, node.lock_of(request));
-    return other && !node.ours(*other);
+    return find_conflict(list, node.lock_of(request)) != nullptr;
   };
   for (const LockRequest& request : claim.held)
     if (conflicts(request)) proofs.lost_owners.insert(request.owner);
@@ -50,8 +49,7 @@ LockOutcome retake(const LockNode& node, const LockClaim& claim, AdvisoryLocks& 
   }
   // All released locks have one owner, whose shared lock would replace its exclusive one.
   std::ranges::stable_sort(released, {}, &AdvisoryLock::exclusive);
-  for (const AdvisoryLock& lock : released)
-    if (!find_conflict(list, lock)) take(list, lock);
+  for (const AdvisoryLock& lock : released) take(list, lock);
   return {node.owns(list) ? Locked::kYes : Locked::kRefused};
 }
 

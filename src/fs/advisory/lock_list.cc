@@ -85,7 +85,8 @@ bool same_owner(const AdvisoryLock& a, const AdvisoryLock& b) {
 }
 
 bool conflict(const AdvisoryLock& a, const AdvisoryLock& b) {
-  return a.flock == b.flock && (a.exclusive || b.exclusive) && overlap(a, b) && !same_owner(a, b);
+  return a.flock == b.flock && (a.exclusive || b.exclusive) && overlap(a, b) && !same_owner(a, b) &&
+         !meta::released_beside_own(a, b);
 }
 
 bool same_wait(const AdvisoryLock& a, const AdvisoryLock& b) {

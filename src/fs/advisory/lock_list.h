@@ -11,11 +11,13 @@
 #include <optional>
 
 #include "meta/schema/records.h"
+#include "meta/schema/released_locks.h"
 
 namespace etcfs::fs {
 
 using meta::AdvisoryLock;
 using meta::AdvisoryLocks;
+using meta::kReleasedOwner;
 
 inline constexpr std::size_t kMostAdvisoryLocks = 4000;  // of a file, held and waited for
 // Each of them looks at all, time and again.
@@ -34,10 +36,6 @@ bool is_placeholder(const AdvisoryLock& lock);
 void add_placeholder(AdvisoryLocks& list, const AdvisoryLock& placeholder);
 // The same for the whole file, and both kinds of lock.
 void add_placeholders(AdvisoryLocks& list, const NodeName& node, Epoch epoch, Placeholder kind);
-
-// The owner of the released locks that a node holds again while it rejoins. No process has them.
-// The kernel's owners are scrambled pointers.
-inline constexpr std::uint64_t kReleasedOwner = 0;
 
 bool overlap(const AdvisoryLock& a, const AdvisoryLock& b);
 bool same_owner(const AdvisoryLock& a, const AdvisoryLock& b);
