@@ -340,17 +340,36 @@ TEST(Advisory, ClosingDropsWhatTheProcessHas) {
 }
 
 // The kernel sends no unlock if another thread has closed the descriptor of a waiting request.
+void close_during_wait(Bed& bed, Machine& holder, Machine& waiter) {
+  ASSERT_TRUE(holder.set(lock(1)));
+  const Call& waiting = bed.start(waiter, lock(2));
+  rt::sleep_for(std::chrono::milliseconds(500));
+  ASSERT_TRUE(waiter.fs().flush(waiter.file, waiter.handle, 2));
+  ASSERT_TRUE(holder.set(unlock(1)));
+  rt::sleep_for(std::chrono::milliseconds(500));
+  ASSERT_TRUE(waiting.ok());
+}
+
 TEST(Advisory, ReleaseDropsALockThatWasGrantedAfterTheClose) {
   run([](Bed& bed) {
     Machine &a = bed.boot("a"), &b = bed.boot("b");
-    ASSERT_TRUE(a.set(lock(1)));
-    const Call& waiting = bed.start(b, lock(2));
-    rt::sleep_for(std::chrono::milliseconds(500));
-    ASSERT_TRUE(b.fs().flush(b.file, b.handle, 2));
-    ASSERT_TRUE(a.set(unlock(1)));
-    rt::sleep_for(std::chrono::milliseconds(500));
-    ASSERT_TRUE(waiting.ok());
+    close_during_wait(bed, a, b);
     ASSERT_TRUE(b.fs().release(b.file, b.handle, 0));
+    EXPECT_TRUE(a.set(lock(1)));
+  });
+}
+
+TEST(Advisory, ReleaseKeepsWhatTheProcessHasLockedThroughAnotherHandle) {
+  run([](Bed& bed) {
+    Machine &a = bed.boot("a"), &b = bed.boot("b");
+    close_during_wait(bed, a, b);
+    const auto reopened = b.fs().create({}, kRootIno, "f", 0644, O_RDWR);
+    ASSERT_TRUE(reopened);
+    const fs::Handle closed = std::exchange(b.handle, reopened->open.handle);
+    ASSERT_TRUE(b.set(lock(2)));
+    ASSERT_TRUE(b.fs().release(b.file, closed, 0));
+    expect_refused(a.set(lock(1)));
+    ASSERT_TRUE(b.fs().flush(b.file, b.handle, 2));
     EXPECT_TRUE(a.set(lock(1)));
   });
 }

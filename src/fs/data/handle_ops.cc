@@ -81,9 +81,12 @@ Result<void> HandleOps::release(Ino ino, Handle handle, std::uint64_t flock_owne
   if (flock_owner) d_.advisory.drop_owner(ino, LockRequest::Kind::kFlock, flock_owner);
   // Processes drop what they have locked as they close; what is left are OFD locks, which the
   // kernel does not mention again, and a flock that was granted after its caller was killed.
-  for (const auto& [owner, record] : d_.opens.take_lock_owners(handle))
-    for (const auto kind : {LockRequest::Kind::kPosix, LockRequest::Kind::kFlock})
-      d_.advisory.drop_owner(ino, kind, owner);
+  for (const auto& [owner, record] : d_.opens.take_lock_owners(handle)) {
+    // A process whose lock was granted after its close may have locked through another handle.
+    if (!d_.opens.has_lock_owner(ino, owner))
+      d_.advisory.drop_owner(ino, LockRequest::Kind::kPosix, owner);
+    d_.advisory.drop_owner(ino, LockRequest::Kind::kFlock, owner);
+  }
   const OpenFile* file = d_.opens.file(handle);
   if (file && writes(file->flags) && d_.opens.info(ino)->writers == 1)
     d_.router.note_last_writer_closed(ino);
@@ -107,17 +110,18 @@ Result<void> HandleOps::setlk(const Caller& caller, Ino ino, Handle handle,
   LockOrigin origin = identify_locker(handle);
   if (wait) ETCFS_CHECK(d_.opens.admit_waiter(origin.taker));
   const Result<void> locked = d_.advisory.lock(caller, ino, request, wait);
-  if (locked) await_size(ino, handle);
+  if (locked) {
+    d_.opens.add_lock_owner(handle, request.owner);  // a close during the wait has removed it
+    await_size(ino, handle);
+  }
   // Without a lease, neither a grant nor a conflict is certain.
   if (const Result<void> renewed = d_.lease.wait(); !renewed) {
     if (locked && renewed.error() == Reason::kTimeout) (void)d_.advisory.unlock(ino, request);
     return renewed;
   }
   origin.since = rt::now();
-  if (!locked) return locked;
-  d_.opens.add_lock_owner(handle, request.owner);  // a close during the wait has removed it
-  d_.advisory.note_granted(ino, request, origin);
-  return {};
+  if (locked) d_.advisory.note_granted(ino, request, origin);
+  return locked;
 }
 
 // Blocks for a new process, which may exit as soon as it has its reply.

@@ -69,6 +69,7 @@ void OpenFileTable::adopt(const OpenDescriptor& o) {
 }
 
 OpenInfo OpenFileTable::close(Handle handle) {
+  take_lock_owners(handle);
   const auto file = handles_.extract(handle);
   ETCFS_ASSERT(file);
   const auto inode = inodes_.find(file.mapped().ino);
@@ -128,19 +129,28 @@ KernelSize* OpenFileTable::kernel_size(Ino ino) {
 void OpenFileTable::add_lock_owner(Handle handle, std::uint64_t owner) {
   OpenFile* open = find(handles_, handle);
   if (!open) return;
+  lock_owners_.emplace(open->ino, owner, handle);
   Kept& record = open->lock_owners[owner];
   if (!record)
     record.put(d_.memory, MemoryFile::Table::kOwners, record_of(LockOwner{handle, owner}));
 }
 
 void OpenFileTable::remove_lock_owner(Handle handle, std::uint64_t owner) {
-  if (OpenFile* open = find(handles_, handle)) open->lock_owners.erase(owner);
+  OpenFile* open = find(handles_, handle);
+  if (open && open->lock_owners.erase(owner) > 0) lock_owners_.erase({open->ino, owner, handle});
 }
 
 OpenFile::LockOwners OpenFileTable::take_lock_owners(Handle handle) {
   OpenFile* open = find(handles_, handle);
   if (!open) return {};
+  for (const auto& [owner, record] : open->lock_owners)
+    lock_owners_.erase({open->ino, owner, handle});
   return std::exchange(open->lock_owners, {});
+}
+
+bool OpenFileTable::has_lock_owner(Ino ino, std::uint64_t owner) const {
+  const auto found = lock_owners_.lower_bound({ino, owner, 0});
+  return found != lock_owners_.end() && std::get<0>(*found) == ino && std::get<1>(*found) == owner;
 }
 
 void OpenFileTable::note_write_error(Ino ino) {

@@ -6,6 +6,8 @@
 
 #include <cstdint>
 #include <map>
+#include <set>
+#include <tuple>
 #include <unordered_map>
 #include <vector>
 
@@ -163,6 +165,7 @@ class OpenFileTable {
   void add_lock_owner(Handle handle, std::uint64_t owner);
   void remove_lock_owner(Handle handle, std::uint64_t owner);
   OpenFile::LockOwners take_lock_owners(Handle handle);
+  bool has_lock_owner(Ino ino, std::uint64_t owner) const;  // in any handle of the file
 
   // Each handle that is open now reports the failure once.
   void note_write_error(Ino ino);
@@ -234,6 +237,7 @@ class OpenFileTable {
   std::map<Ino, OpenInfo> inodes_;
   std::map<ProcessId, std::vector<Handle>> failed_handles_;
   std::unordered_map<Handle, OpenFile> handles_;
+  std::set<std::tuple<Ino, std::uint64_t, Handle>> lock_owners_;  // of all handles
   // The kernel may still close a handle of a previous process, so each has its own numbers.
   Handle next_handle_ = (d_.generation << 40) + 1;
   std::map<Ino, Kept> unreported_;
