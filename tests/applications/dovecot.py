@@ -29,6 +29,10 @@ FENCED = r"Error: .*: Input/output error$|Fatal: .* killed with signal (9$|11 )"
 # mdbox's recovery from a process that has died between its commits to the map and to the mailbox.
 REBUILT = (r"Warning: mdbox \S+: (Inconsistency in map index|rebuilding indexes)"
            r"|Warning: fscking index file \S+map.index$|Error: .*/dovecot.index reset, view is now inconsistent$")
+# The same from a process that has died while it wrote a message: it fills in the header, of 30 bytes, last.
+UNFINISHED = r"Error: Corrupted dbox file (\S+) \(around offset=(\d+)\): msg header has bad magic value$"
+COPIED = r"Warning: dbox: Copy of the broken file saved to "
+EMPTY_HEADER = bytes(30)
 
 
 class Client(imaplib.IMAP4_SSL):
@@ -70,10 +74,19 @@ class Mailbox:
         self._unanswered: set[bytes] = set()  # of APPEND
         self._validities: set[int] = set()
 
-    def append(self, client: Client) -> int:
-        lines = [random.randbytes(32).hex() for _ in range(random.randrange(1, 120))]
+    def new_message(self, length: int) -> bytes:
+        lines = [random.randbytes(32).hex() for _ in range(length)]
         body = "\r\n".join([f"Subject: {lines[0]}", "", *lines, ""]).encode()
         self._unanswered.add(body)
+        return body
+
+    def is_unanswered(self, stored: bytes) -> bool:
+        """`stored` is a part of such a message from its start, or the whole of it and Dovecot's metadata."""
+        bodies = [body.replace(b"\r\n", b"\n") for body in self._unanswered]
+        return bool(stored) and any(body.startswith(stored[:len(body)]) for body in bodies)
+
+    def append(self, client: Client) -> int:
+        body = self.new_message(random.randrange(1, 120))
         reply = accepted(client.append("INBOX", "", "", body))[0]
         validity, uid = map(int, re.findall(rb"APPENDUID (\d+) (\d+)", reply)[0])
         if self._bodies.setdefault(uid, body) != body:
@@ -138,11 +151,21 @@ def check_log(host: Host, *expected: str) -> str:
 
     wait_for(f"Dovecot's log on {host.name}", read_login)
     for line in lines:
-        if re.search("Warning|Error|Fatal|Panic", line) and not re.search("|".join([STOPPED, *expected]), line):
+        if re.search("Warning|Error|Fatal|Panic|(?i:corrupt)", line) \
+                and not re.search("|".join([STOPPED, *expected]), line):
             raise Failure(f"Dovecot has logged: {line}")
-        if "corrupt" in line.lower():
-            raise Failure(f"Dovecot reports corruption: {line}")
     return "\n".join(lines)
+
+
+def check_recovery(host: Host, mailbox: Mailbox, *expected: str) -> str:
+    """As check_log(), after the death of a process. Only a message that was never answered may be unfinished."""
+    log = check_log(host, REBUILT, UNFINISHED, COPIED, *expected)
+    for path, offset in set(re.findall(UNFINISHED, log, re.M)):
+        tail = (host / f"{path}.broken").read_bytes()[int(offset):]
+        if not tail.startswith(EMPTY_HEADER) or not mailbox.is_unanswered(tail[len(EMPTY_HEADER):]):
+            raise Failure(f"{path} has no unfinished message at offset {offset}, but {tail[:100]!r}")
+    host.run(guides.step("mail", "broken", {"alice": mailbox.user}))
+    return log
 
 
 def messages_per_second(mailbox: Mailbox, servers: list[Host]) -> int:
@@ -161,7 +184,7 @@ def messages_per_second(mailbox: Mailbox, servers: list[Host]) -> int:
 def load(mailbox: Mailbox, host: Host) -> Iterator[tuple[Client, Future[None]]]:
     """A client appends messages and changes their flags, until the block ends or a command fails.
 
-    It logs in again after a rebuild of the index, which check_log() accepts only after a fault.
+    It logs in again after a rebuild of the index, which only check_recovery() accepts.
     """
     def work() -> None:
         while not stop.wait(random.uniform(0, PACE_S)):
@@ -187,6 +210,26 @@ def wait_for_changes(mailbox: Mailbox, host: Host, worker: Future[None], count: 
              lambda: worker.done() or len(mailbox.changed_through(host, since)) >= count, 120, 0.01)
     if worker.done():
         raise Failure(f"the client of {host.name} has failed: {worker.exception()!r}")
+
+
+def kill_during_append(site: Site, mailbox: Mailbox) -> None:
+    """A process dies halfway through a large message while both hosts stay up, and the other host repairs the file."""
+    def stored_bytes() -> int:
+        return sum(file.stat().st_size for file in (site.b / f"{MOUNT}/mail/{mailbox.user}/storage").glob("m.*"))
+
+    body, before = mailbox.new_message(16000), stored_bytes()
+    with Client(site.a, mailbox.user) as client:
+        client.send(b"x APPEND INBOX {%d+}\r\n" % len(body) + body[:len(body) // 2])
+        wait_for("a part of the message", lambda: stored_bytes() > before + len(body) // 4)
+        site.a.run(f"pkill -KILL -u {mailbox.user} -x imap")
+    with load(mailbox, site.b) as (_, worker):
+        wait_for_changes(mailbox, site.b, worker, 10)
+    worker.result()
+    for host in site.hosts:
+        mailbox.verify(host)
+    check_log(site.a, "Fatal: .* killed with signal 9$")
+    if not re.search(UNFINISHED, check_recovery(site.b, mailbox), re.M):
+        raise Failure("Dovecot has not noticed the unfinished message")
 
 
 def fail_over(site: Site, mailbox: Mailbox, victim: Host, partition: bool) -> tuple[float, int]:
@@ -224,7 +267,7 @@ def fail_over(site: Site, mailbox: Mailbox, victim: Host, partition: bool) -> tu
     for host in site.hosts:
         mailbox.verify(host)
     check_log(victim, *[FENCED] * partition)
-    return seconds, check_log(survivor, REBUILT).count("rebuilding indexes")
+    return seconds, check_recovery(survivor, mailbox).count("rebuilding indexes")
 
 
 def failovers(settings: Settings) -> dict[str, float]:
@@ -240,6 +283,7 @@ def failovers(settings: Settings) -> dict[str, float]:
             for host in site.hosts:
                 mailbox.verify(host)
                 check_log(host)
+        kill_during_append(site, mailbox)
         # Each host suffers both faults.
         seconds, rebuilds = zip(*[fail_over(site, mailbox, site.hosts[(number + 1) // 2 % 2], partition=number % 2 == 1)
                                   for number in range(settings.rounds)])
