@@ -17,6 +17,7 @@ PACKAGES = ("nfs-kernel-server", "nfs-ganesha", "nfs-ganesha-vfs", "iputils-arpi
 KERNELS = ("6.1", "recent")
 TTL_S = 6
 PATIENCE_S = 180
+SLOW_RECORDS_S = 6  # nfsd waits about a second for nfsdcld, and nfsdcld waits 10 s for its database.
 VERSIONS = ("v3", "v4")
 CHECKS = {"nfs-server": ("nfs-handles", "nfs-delegations", "server-fencing"),
           "nfs-ganesha": ("ganesha-handles", "ganesha-caches", "server-fencing")}
@@ -95,7 +96,10 @@ class Service:
 
     def planned_move(self) -> None:
         self.stop(self.active)
-        self.take_over()
+        with self.standby.process() as process:
+            if self.server == "nfs-server":
+                process(nfs_client.delay_client_records, f"{MOUNT}/nfs-state/main.sqlite", SLOW_RECORDS_S)
+            self.take_over()
         self.verify()
 
     def power_off(self, number: int) -> None:

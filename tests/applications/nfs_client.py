@@ -3,6 +3,7 @@
 import fcntl
 import mmap
 import os
+import subprocess
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -107,6 +108,19 @@ def begin(top, locks):
 
 def call(method, *arguments):
     return getattr(PROGRAM[0], method)(*arguments)
+
+
+def delay_client_records(path, seconds):
+    """Locks nfsdcld's database until `seconds` after that daemon's start, as if the database were slow to open."""
+    def release():
+        while subprocess.call(["pidof", "-q", "nfsdcld"]) != 0:
+            time.sleep(0.2)
+        time.sleep(seconds)
+        os.close(fd)
+
+    fd = os.open(path, os.O_RDWR)
+    fcntl.lockf(fd, fcntl.LOCK_EX)
+    threading.Thread(target=release).start()
 
 
 def verify_on_node(top, count, label, locked):
