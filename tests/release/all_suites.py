@@ -20,6 +20,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 TOP = Path(__file__).resolve().parents[2]
+INTERRUPTS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 # For each suite: what its directory is, and its command, in which {} stands for that directory.
 EXTERNAL = {"pjdfstest": ("a built checkout of pjdfstest", ["tests/external/pjdfstest", "{}"]),
             "xfstests": ("a built checkout of xfstests", ["tests/external/xfstests", "{}"]),
@@ -116,9 +117,15 @@ def clean_commit(top: Path) -> str:
 
 def execute(command: list[str], top: Path, log: Path) -> int:
     """After an interrupt, waits until the suite has removed its mounts and guests."""
+    def allow_interrupts() -> None:
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, INTERRUPTS)
+
+    signal.pthread_sigmask(signal.SIG_BLOCK, INTERRUPTS)  # An interrupt inside Popen would leave the suite running.
     with log.open("w") as output, subprocess.Popen(command, cwd=top, stdin=subprocess.DEVNULL, stdout=output,
-                                                   stderr=output, start_new_session=True) as process:
+                                                   stderr=output, start_new_session=True,
+                                                   preexec_fn=allow_interrupts) as process:
         try:
+            allow_interrupts()
             return process.wait()
         except KeyboardInterrupt:
             with contextlib.suppress(ProcessLookupError):
@@ -172,7 +179,7 @@ def parse_arguments() -> tuple[argparse.Namespace, dict[str, Command]]:
 
 def main() -> int:
     arguments, selected = parse_arguments()
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+    for number in INTERRUPTS:
         if number == signal.SIGINT or signal.getsignal(number) != signal.SIG_IGN:  # nohup ignores SIGHUP
             signal.signal(number, signal.default_int_handler)
     commit = clean_commit(TOP)

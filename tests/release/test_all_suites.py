@@ -9,6 +9,7 @@ import sys
 import tempfile
 import unittest
 from pathlib import Path
+from unittest import mock
 
 import all_suites
 from testbed import wait_for
@@ -17,6 +18,7 @@ DEV = """#!/bin/sh
 echo "$*" >>build/calls
 [ ! -f "build/$1" ] || . "build/$1"
 """
+CLEANS_UP = "trap 'touch build/cleaned; exit' INT; touch build/began; while [ -d build ]; do sleep 0.1; done"
 
 
 class AllSuites(unittest.TestCase):
@@ -61,8 +63,7 @@ class AllSuites(unittest.TestCase):
         self.assertEqual((["lint"], {"lint": ("passed", 0)}), self.start("lint", status=0))
 
     def test_an_interrupted_suite_cleans_up_and_is_resumed(self):
-        (self.top / "build/test").write_text("trap 'touch build/cleaned; exit' INT; touch build/began\n"
-                                             "while :; do sleep 0.1; done")
+        (self.top / "build/test").write_text(CLEANS_UP)
         with subprocess.Popen([*self.command, "lint", "test"], stdout=subprocess.PIPE, text=True) as process:
             wait_for("the suite to begin", (self.top / "build/began").exists)
             process.send_signal(signal.SIGTERM)
@@ -70,6 +71,19 @@ class AllSuites(unittest.TestCase):
         self.assertEqual((130, True), (process.returncode, (self.top / "build/cleaned").exists()))
         (self.top / "build/test").unlink()
         self.assertEqual(["test"], self.start("lint", "test", status=0)[0])
+
+    def test_an_interrupt_during_the_start_of_a_suite_reaches_it(self):
+        class Interrupted(subprocess.Popen):
+            def __enter__(process):
+                wait_for("the suite to begin", (self.top / "build/began").exists)
+                signal.raise_signal(signal.SIGINT)
+                return process
+
+        (self.top / "build/test").write_text(CLEANS_UP)
+        self.addCleanup(signal.signal, signal.SIGINT, signal.signal(signal.SIGINT, signal.default_int_handler))
+        with mock.patch("subprocess.Popen", Interrupted), self.assertRaises(KeyboardInterrupt):
+            all_suites.execute(["./dev", "test"], self.top, self.top / "build/log")
+        self.assertTrue((self.top / "build/cleaned").exists())
 
     def test_two_runs_share_the_suites_and_keep_both_results(self):
         (self.top / "build/lint").write_text("touch build/began; while [ -f build/began ]; do sleep 0.1; done")
