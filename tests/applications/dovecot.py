@@ -151,15 +151,16 @@ def check_log(host: Host, *expected: str) -> str:
 
     wait_for(f"Dovecot's log on {host.name}", read_login)
     for line in lines:
-        if re.search("Warning|Error|Fatal|Panic|(?i:corrupt)", line) \
-                and not re.search("|".join([STOPPED, *expected]), line):
+        if re.search("Warning|Error|Fatal|Panic", line) and not re.search("|".join([STOPPED, *expected]), line):
             raise Failure(f"Dovecot has logged: {line}")
+        if "corrupt" in line.lower() and not (UNFINISHED in expected and re.search(UNFINISHED, line)):
+            raise Failure(f"Dovecot reports corruption: {line}")
     return "\n".join(lines)
 
 
-def check_recovery(host: Host, mailbox: Mailbox, *expected: str) -> str:
+def check_recovery(host: Host, mailbox: Mailbox) -> str:
     """As check_log(), after the death of a process. Only a message that was never answered may be unfinished."""
-    log = check_log(host, REBUILT, UNFINISHED, COPIED, *expected)
+    log = check_log(host, REBUILT, UNFINISHED, COPIED)
     for path, offset in set(re.findall(UNFINISHED, log, re.M)):
         tail = (host / f"{path}.broken").read_bytes()[int(offset):]
         if not tail.startswith(EMPTY_HEADER) or not mailbox.is_unanswered(tail[len(EMPTY_HEADER):]):
