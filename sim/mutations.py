@@ -1134,6 +1134,12 @@ add_directed([
     ("snapshot: an earlier hold suffices", "src/block/space/block_allocator.cc",
      "if (hold == Hold::kFreed)", "if (false)", "AnArenaLoadedForAnAborted"),
 ], "block_test *")
+add_directed([
+    ("close: a lock overtakes a RELEASE", "src/fs/data/descriptor_locks.cc",
+     "  await_release(owner);\n  while", "  while", "ALockDoesNotOvertake"),
+    ("close: a late RELEASE drops all locks", "src/fs/data/descriptor_locks.cc",
+     "if (opens_.other_lock_handles(owner.ino, owner.id, handle, 1).empty())", "if (true)", "ALateReleaseKeeps"),
+], "scenario_test ReusedOwner")
 
 TIMEOUT_S = 600
 INCONCLUSIVE = 3  # exit status of etcfs_sim

@@ -17,7 +17,7 @@ import time
 import testbed
 from ctl_case import CtlCase
 from lock_agents import INTERRUPTED, KINDS, S, X, Agent, lock, who_holds
-from testbed import workers
+from testbed import sickness, workers
 from testbed.workers import Counters, opened, rounds, together
 
 TTL_S = 3
@@ -466,6 +466,37 @@ class BusyLocks(LockCase, CtlCase):
             self.assertFalse(b[0].lock(b[1], "posix", X, 0, 1))
             for agent, fd in (a, b):
                 agent.close(fd)
+
+
+class LateRelease(testbed.Case):
+    """The kernel holds back a descriptor's RELEASE until its readahead ends, but reuses its lock owner id at once."""
+
+    nodes = ("b",)
+
+    def test_the_next_descriptor_keeps_its_lock(self):
+        path = sickness.DevicePath(self.bed, "x")
+        self.bed.mount_by("x", self.bed.mount_argv("x", "--foreground", device=path.device))
+        self.addCleanup(self.bed.umount, "x")
+        self.addCleanup(os.sched_setaffinity, 0, os.sched_getaffinity(0))
+        os.sched_setaffinity(0, {min(os.sched_getaffinity(0))})  # each CPU has its own free objects
+        for kind, attempt in itertools.product(("flock", "ofd"), range(3)):
+            here, there = (top / f"{kind}{attempt}" for top in (self.bed.mountpoint("x"), self.b))
+            there.write_bytes(bytes(1 << 16))
+            with opened(here, os.O_RDONLY), opened(there, os.O_RDWR) as other:
+                with path.held_at(0.3):
+                    with opened(here, os.O_RDONLY) as closed:
+                        self.assertTrue(lock(closed, kind, S, 0, 2))
+                        os.posix_fadvise(closed, 0, 0, os.POSIX_FADV_WILLNEED)
+                    fd = os.open(here, os.O_RDONLY)
+                    self.assertTrue(lock(fd, kind, S, 0, 1))
+                    os.read(fd, 1)
+                time.sleep(0.2)
+                if kind == "ofd":
+                    testbed.wait_for("the closed descriptor's unlock", lambda: lock(other, kind, X, 1, 1))
+                excluded = not lock(other, kind, X, 0, 1)
+                os.close(fd)
+                self.assertTrue(excluded, kind)
+                self.assertTrue(lock(other, kind, X, 0, 1, wait=True))
 
 
 class LocksOfADeadNode(LockCase):

@@ -62,8 +62,7 @@ Result<void> HandleOps::flush(Ino ino, Handle handle, std::uint64_t lock_owner) 
   ETCFS_CHECK(d_.router.await_abandoned());
   const OpenFile* file = d_.opens.file(handle);
   const bool writer = file && writes(file->flags);
-  d_.opens.remove_lock_owner(handle, lock_owner);
-  d_.advisory.drop_owner(ino, LockRequest::Kind::kPosix, lock_owner);
+  locks_.flush(ino, handle, lock_owner);
   d_.body.announce_deletion(ino);
   ETCFS_CHECK(d_.lease.wait());  // or a loss through fencing would go unreported
   return writer ? d_.kernel.take_write_error(ino, handle)
@@ -78,15 +77,7 @@ Result<void> HandleOps::release(Ino ino, Handle handle, std::uint64_t flock_owne
   d_.kernel.note_handle_used(ino, handle);
   if (const OpenInfo* info = d_.opens.info(ino); info && info->user_handles == 1)
     d_.kernel.note_no_write_in_progress(ino);
-  if (flock_owner) d_.advisory.drop_owner(ino, LockRequest::Kind::kFlock, flock_owner);
-  // Processes drop what they have locked as they close; what is left are OFD locks, which the
-  // kernel does not mention again, and a flock that was granted after its caller was killed.
-  for (const auto& [owner, record] : d_.opens.take_lock_owners(handle)) {
-    // A process whose lock was granted after its close may have locked through another handle.
-    if (!d_.opens.has_lock_owner(ino, owner))
-      d_.advisory.drop_owner(ino, LockRequest::Kind::kPosix, owner);
-    d_.advisory.drop_owner(ino, LockRequest::Kind::kFlock, owner);
-  }
+  locks_.release(ino, handle, flock_owner);
   const OpenFile* file = d_.opens.file(handle);
   if (file && writes(file->flags) && d_.opens.info(ino)->writers == 1)
     d_.router.note_last_writer_closed(ino);
@@ -105,13 +96,12 @@ Result<void> HandleOps::setlk(const Caller& caller, Ino ino, Handle handle,
   ETCFS_CHECK(d_.opens.take_lock_loss(handle));
   ETCFS_CHECK(d_.shared_memory.before_lock_change(ino, request));
   if (request.type == LockRequest::Type::kUnlock) return d_.advisory.unlock(ino, request);
-  // The descriptor may be closed before the lock is granted.
-  d_.opens.add_lock_owner(handle, request.owner);
+  locks_.begin_request(ino, handle, request);
   LockOrigin origin = identify_locker(handle);
   if (wait) ETCFS_CHECK(d_.opens.admit_waiter(origin.taker));
   const Result<void> locked = d_.advisory.lock(caller, ino, request, wait);
   if (locked) {
-    d_.opens.add_lock_owner(handle, request.owner);  // a close during the wait has removed it
+    locks_.assign(ino, handle, request);  // a close during the wait has removed its owner
     await_size(ino, handle);
   }
   // Without a lease, neither a grant nor a conflict is certain.

@@ -5,6 +5,7 @@
 
 #include "fs/advisory/advisory.h"
 #include "fs/bodies/data_body.h"
+#include "fs/data/descriptor_locks.h"
 #include "fs/data/shared_memory.h"
 #include "fs/kernel/coherence.h"
 #include "fs/lifetime/file_opener.h"
@@ -46,6 +47,7 @@ class HandleOps {
   void refresh_size(Ino ino);
 
   const Deps d_;
+  DescriptorLocks locks_{d_.opens, d_.advisory};
 };
 
 }  // namespace etcfs::fs

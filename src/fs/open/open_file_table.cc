@@ -1,6 +1,7 @@
 #include "fs/open/open_file_table.h"
 
 #include <algorithm>
+#include <limits>
 #include <utility>
 
 #include "base/log.h"
@@ -69,9 +70,10 @@ void OpenFileTable::adopt(const OpenDescriptor& o) {
 }
 
 OpenInfo OpenFileTable::close(Handle handle) {
-  take_lock_owners(handle);
   const auto file = handles_.extract(handle);
   ETCFS_ASSERT(file);
+  for (const auto& [owner, record] : file.mapped().lock_owners)
+    lock_owners_.erase({file.mapped().ino, owner, handle});
   const auto inode = inodes_.find(file.mapped().ino);
   inode->second.count(file.mapped().flags, -1);
   inode->second.cached_writers -= writes(file.mapped().flags) && !file.mapped().direct;
@@ -126,13 +128,12 @@ KernelSize* OpenFileTable::kernel_size(Ino ino) {
   return open ? &open->kernel_size : nullptr;
 }
 
-void OpenFileTable::add_lock_owner(Handle handle, std::uint64_t owner) {
+bool OpenFileTable::add_lock_owner(Handle handle, std::uint64_t owner) {
   OpenFile* open = find(handles_, handle);
-  if (!open) return;
-  lock_owners_.emplace(open->ino, owner, handle);
-  Kept& record = open->lock_owners[owner];
-  if (!record)
-    record.put(d_.memory, MemoryFile::Table::kOwners, record_of(LockOwner{handle, owner}));
+  if (!open || !lock_owners_.emplace(open->ino, owner, handle).second) return false;
+  open->lock_owners[owner].put(d_.memory, MemoryFile::Table::kOwners,
+                               record_of(LockOwner{handle, owner}));
+  return true;
 }
 
 void OpenFileTable::remove_lock_owner(Handle handle, std::uint64_t owner) {
@@ -140,17 +141,13 @@ void OpenFileTable::remove_lock_owner(Handle handle, std::uint64_t owner) {
   if (open && open->lock_owners.erase(owner) > 0) lock_owners_.erase({open->ino, owner, handle});
 }
 
-OpenFile::LockOwners OpenFileTable::take_lock_owners(Handle handle) {
-  OpenFile* open = find(handles_, handle);
-  if (!open) return {};
-  for (const auto& [owner, record] : open->lock_owners)
-    lock_owners_.erase({open->ino, owner, handle});
-  return std::exchange(open->lock_owners, {});
-}
-
-bool OpenFileTable::has_lock_owner(Ino ino, std::uint64_t owner) const {
-  const auto found = lock_owners_.lower_bound({ino, owner, 0});
-  return found != lock_owners_.end() && std::get<0>(*found) == ino && std::get<1>(*found) == owner;
+std::vector<Handle> OpenFileTable::other_lock_handles(Ino ino, std::uint64_t owner, Handle handle,
+                                                      std::size_t most) const {
+  std::vector<Handle> others;
+  const auto end = lock_owners_.upper_bound({ino, owner, std::numeric_limits<Handle>::max()});
+  for (auto it = lock_owners_.lower_bound({ino, owner, 0}); it != end && others.size() < most; ++it)
+    if (std::get<2>(*it) != handle) others.push_back(std::get<2>(*it));
+  return others;
 }
 
 void OpenFileTable::note_write_error(Ino ino) {

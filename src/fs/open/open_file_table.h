@@ -162,10 +162,11 @@ class OpenFileTable {
   void set_opener(Handle handle, const ProcessRef& process) {
     handles_.at(handle).opener_process = process;
   }
-  void add_lock_owner(Handle handle, std::uint64_t owner);
+  bool add_lock_owner(Handle handle, std::uint64_t owner);  // true: it is new to the handle
   void remove_lock_owner(Handle handle, std::uint64_t owner);
-  OpenFile::LockOwners take_lock_owners(Handle handle);
-  bool has_lock_owner(Ino ino, std::uint64_t owner) const;  // in any handle of the file
+  // Up to `most` of the file's other handles that have the owner.
+  std::vector<Handle> other_lock_handles(Ino ino, std::uint64_t owner, Handle handle,
+                                         std::size_t most) const;
 
   // Each handle that is open now reports the failure once.
   void note_write_error(Ino ino);

@@ -1,0 +1,53 @@
+// DescriptorLocks: releases the advisory locks of closed descriptors.
+//
+// The owner id of a flock or OFD lock is derived from the address of the kernel's open file.
+// RELEASE is asynchronous, so a new descriptor can lock under the same id before or during the
+// RELEASE of the old one. That RELEASE must not remove the new locks.
+#pragma once
+
+#include <cstdint>
+#include <map>
+#include <set>
+
+#include "fs/advisory/advisory.h"
+#include "fs/open/open_file_table.h"
+
+namespace etcfs::fs {
+
+class DescriptorLocks {
+ public:
+  DescriptorLocks(OpenFileTable& opens, Advisory& advisory) : opens_(opens), advisory_(advisory) {}
+
+  // These block.
+  void begin_request(Ino ino, Handle handle, const LockRequest& request);  // not of an unlock
+  void flush(Ino ino, Handle handle, std::uint64_t owner);
+  void release(Ino ino, Handle handle, std::uint64_t flock_owner);
+
+  // Makes the RELEASE of this handle, and of no other, remove the lock. Does not block.
+  void assign(Ino ino, Handle handle, const LockRequest& request);
+
+ private:
+  struct Owner {
+    Ino ino;
+    std::uint64_t id = 0;
+    friend auto operator<=>(const Owner&, const Owner&) = default;
+  };
+  // What the owner held through `handle` when it first used another one, less its later requests.
+  struct Earlier {
+    Handle handle = 0;
+    AdvisoryLocks locks;
+  };
+
+  void note_earlier(const Owner& owner, Handle handle);
+  AdvisoryLocks take_earlier(const Owner& owner, Handle handle);
+  void release_owner(const Owner& owner, Handle handle);
+  void await_release(const Owner& owner);
+
+  OpenFileTable& opens_;
+  Advisory& advisory_;
+  std::map<Owner, Earlier> earlier_;
+  std::set<Owner> releasing_;
+  rt::Condition released_;
+};
+
+}  // namespace etcfs::fs
