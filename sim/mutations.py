@@ -1136,10 +1136,16 @@ add_directed([
 ], "block_test *")
 add_directed([
     ("close: a lock overtakes a RELEASE", "src/fs/data/descriptor_locks.cc",
-     "  await_release(owner);\n  while", "  while", "ALockDoesNotOvertake"),
+     "    await_release(owner);\n    while", "    while", "ALockDoesNotOvertake"),
     ("close: a late RELEASE drops all locks", "src/fs/data/descriptor_locks.cc",
      "if (opens_.other_lock_handles(owner.ino, owner.id, handle, 1).empty())", "if (true)", "ALateReleaseKeeps"),
+    ("close: a waiter keeps the old ranges", "src/fs/data/descriptor_locks.cc", "return gave_way;", "return false;",
+     "ALateReleaseDropsARange"),
 ], "scenario_test ReusedOwner")
+add_directed([
+    ("close: a reused owner keeps its origin", "src/fs/advisory/local_locks.cc", "origin.handle != 0 &&", "false &&",
+     "AReleasedLockCoversAProcess"),
+], "scenario_test Rejoin")
 
 TIMEOUT_S = 600
 INCONCLUSIVE = 3  # exit status of etcfs_sim

@@ -66,6 +66,24 @@ TEST(Rejoin, AReleasedLockCoversTheShellButNotAnotherLocksHolder) {
   }
 }
 
+TEST(Rejoin, AReleasedLockCoversAProcessWithAReusedOwnerId) {
+  with_pair([](Pair& p) {
+    p.add_files({"first", "second", "unrelated"});
+    const Pid first = p.fork(), second = p.fork(), unrelated = p.fork();
+    p.cut();
+    const File closed = p.lock_as(first, "d/lock");
+    p.write_as(first, "e/first");
+    const File reused = p.lock_as(second, "d/lock");
+    p.a.close(closed);
+    p.write_as(second, "e/second");
+    p.a.close(reused);
+    p.write_as(unrelated, "e/unrelated");
+    p.lock_on_b(kExclusive);
+    p.heal();
+    EXPECT_EQ(p.written_files(), NameList{"unrelated"});
+  });
+}
+
 TEST(Rejoin, EachReleasedRangeHasItsOwnProof) {
   with_pair([](Pair& p) {
     p.add_files({"1", "2"});

@@ -79,6 +79,25 @@ TEST(ReusedOwner, ALateReleaseDropsALockOfTheOtherKind) {
     });
 }
 
+TEST(ReusedOwner, ALateReleaseDropsARangeThatTheNewDescriptorHasNotGot) {
+  for (const bool wait : {false, true})
+    scenario({}, [&](Cluster& cluster) {
+      fs::LockRequest shared = reused_range(0, 0);
+      shared.type = fs::LockRequest::Type::kRead;
+      Reopened s(cluster, shared);
+      ASSERT_EQ(s.b.lock(s.other, shared), 0);
+      std::optional<int> result;
+      s.a.spawn([&] { result = s.a.lock(s.file, reused_range(0, 0), wait); });
+      rt::sleep_for(1s);
+      send_release(s.a, s.closed, 0);
+      EXPECT_EQ(s.b.lock(s.other, reused_range(0, 0)), 0);
+      EXPECT_EQ(result, wait ? std::nullopt : std::optional(EAGAIN));
+      send_release(s.b, s.other, 0);
+      rt::sleep_for(1s);
+      EXPECT_EQ(result, wait ? 0 : EAGAIN);
+    });
+}
+
 // Each node locks one of two files in bursts, so that the lists move between memory, their keys and
 // a master. One node's etcd is slow.
 void lock_beside_releases(std::uint64_t seed) {

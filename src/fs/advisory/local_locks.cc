@@ -23,7 +23,14 @@ LockRequest request_of(const AdvisoryLock& lock) {
 
 void LocalLocks::add(Ino ino, const AdvisoryLock& lock, const LockOrigin& origin) {
   File& file = files_[ino];
-  origins_.try_emplace({ino, lock.owner}, origin);
+  LockOrigin& known = origins_.try_emplace({ino, lock.owner}, origin).first->second;
+  // The kernel has reused the owner id of a descriptor whose RELEASE has yet to come.
+  if (origin.handle != 0 && origin.handle != known.handle && is_identified(known.taker) &&
+      id_of(origin.taker) != id_of(known.taker)) {
+    for (const AdvisoryLock& held : file.list.held)
+      if (held.owner == lock.owner) note_released(ino, held);
+    known = {origin.handle, origin.taker, origin.opener, known.since};
+  }
   if (take(file.list, lock)) {  // a downgrade releases the exclusive lock
     AdvisoryLock exclusive = lock;
     exclusive.exclusive = true;

@@ -1,5 +1,6 @@
 #include "fs/data/descriptor_locks.h"
 
+#include <set>
 #include <utility>
 
 namespace etcfs::fs {
@@ -10,35 +11,58 @@ constexpr std::size_t kMaxEarlierLocks = 64;
 
 }  // namespace
 
+class DescriptorLocks::InProgress {
+ public:
+  InProgress(Calls& calls, rt::Condition& ended, const Owner& owner, Handle handle)
+      : calls_(calls), ended_(ended), entry_(calls.emplace(owner, handle)) {}
+  ~InProgress() {
+    calls_.erase(entry_);
+    ended_.notify_all();
+  }
+  InProgress(const InProgress&) = delete;
+  InProgress& operator=(const InProgress&) = delete;
+
+ private:
+  Calls& calls_;
+  rt::Condition& ended_;
+  const Calls::iterator entry_;
+};
+
 // An open file has one handle, so another handle with the owner of a flock is closed. A range's
 // owner may instead be a process with two descriptors.
-void DescriptorLocks::begin_request(Ino ino, Handle handle, const LockRequest& request) {
+Result<void> DescriptorLocks::lock(const Caller& caller, Ino ino, Handle handle,
+                                   const LockRequest& request, bool wait) {
   const Owner owner{ino, request.owner};
-  await_release(owner);
-  while (request.kind == LockRequest::Kind::kFlock) {
-    const std::vector<Handle> closed = opens_.other_lock_handles(ino, owner.id, handle, 1);
-    if (closed.empty()) break;
-    release_owner(owner, closed.front());
-  }
-  assign(ino, handle, request);
+  bool gave_way = false;  // to a RELEASE, whose locks may be what the other holder waits for
+  Caller waiter = caller;
+  waiter.interrupted = [&] {
+    if (caller.interrupted && caller.interrupted()) return true;
+    const auto release = releases_.find(owner);
+    gave_way = release != releases_.end() && has_earlier(owner, release->second);
+    return gave_way;
+  };
+  do {
+    await_release(owner);
+    while (request.kind == LockRequest::Kind::kFlock) {
+      const std::vector<Handle> closed = opens_.other_lock_handles(ino, owner.id, handle, 1);
+      if (closed.empty()) break;
+      release_owner(owner, closed.front());
+    }
+    register_owner(owner, handle);
+    const InProgress in_progress(requests_, call_ended_, owner, handle);
+    const Result<void> locked = advisory_.lock(waiter, ino, request, wait);
+    if (!locked && locked.error() == Reason::kInterrupted) continue;
+    if (!locked) return locked;
+    register_owner(owner, handle);  // a close during the wait has removed it
+    note_grant(owner, request);
+    return {};
+  } while (std::exchange(gave_way, false) && opens_.file(handle));
+  return Reason::kInterrupted;
 }
 
-void DescriptorLocks::assign(Ino ino, Handle handle, const LockRequest& request) {
-  const Owner owner{ino, request.owner};
-  if (opens_.add_lock_owner(handle, owner.id)) note_earlier(owner, handle);
-  const auto found = earlier_.find(owner);
-  if (found == earlier_.end()) return;
-  AdvisoryLocks& locks = found->second.locks;
-  AdvisoryLock range = locks.held.front();
-  range.flock = request.kind == LockRequest::Kind::kFlock;
-  range.start = request.start;
-  range.end = request.end;
-  drop(locks, range);
-  if (found->second.handle == handle || locks.empty() || locks.held.size() > kMaxEarlierLocks)
-    earlier_.erase(found);
-}
-
-void DescriptorLocks::note_earlier(const Owner& owner, Handle handle) {
+void DescriptorLocks::register_owner(const Owner& owner, Handle handle) {
+  take_earlier(owner, handle);  // that handle is still in use
+  if (!opens_.add_lock_owner(handle, owner.id)) return;
   const std::vector<Handle> others = opens_.other_lock_handles(owner.ino, owner.id, handle, 2);
   if (others.size() != 1) return;
   Earlier earlier{.handle = others.front()};
@@ -47,10 +71,26 @@ void DescriptorLocks::note_earlier(const Owner& owner, Handle handle) {
   if (!earlier.locks.empty()) earlier_[owner] = std::move(earlier);
 }
 
-AdvisoryLocks DescriptorLocks::take_earlier(const Owner& owner, Handle handle) {
+void DescriptorLocks::note_grant(const Owner& owner, const LockRequest& request) {
   const auto found = earlier_.find(owner);
-  if (found == earlier_.end() || found->second.handle != handle) return {};
-  return std::move(earlier_.extract(found).mapped().locks);
+  if (found == earlier_.end()) return;
+  AdvisoryLocks& locks = found->second.locks;
+  AdvisoryLock range = locks.held.front();
+  range.flock = request.kind == LockRequest::Kind::kFlock;
+  range.start = request.start;
+  range.end = request.end;
+  drop(locks, range);
+  if (locks.empty() || locks.held.size() > kMaxEarlierLocks) earlier_.erase(found);
+}
+
+bool DescriptorLocks::has_earlier(const Owner& owner, Handle handle) const {
+  const auto found = earlier_.find(owner);
+  return found != earlier_.end() && found->second.handle == handle;
+}
+
+AdvisoryLocks DescriptorLocks::take_earlier(const Owner& owner, Handle handle) {
+  if (!has_earlier(owner, handle)) return {};
+  return std::move(earlier_.extract(owner).mapped().locks);
 }
 
 void DescriptorLocks::flush(Ino ino, Handle handle, std::uint64_t owner) {
@@ -69,18 +109,11 @@ void DescriptorLocks::release(Ino ino, Handle handle, std::uint64_t flock_owner)
   for (const std::uint64_t id : ids) release_owner({ino, id}, handle);
 }
 
-// An unlock is repeated when the list moves, so a later request could overtake it.
+// An unlock is repeated when the list moves, so it and a request could overtake each other.
 void DescriptorLocks::release_owner(const Owner& owner, Handle handle) {
   await_release(owner);
-  releasing_.insert(owner);
-  struct Done {  // also when this fiber is unwound
-    DescriptorLocks& self;
-    const Owner& owner;
-    ~Done() {
-      self.releasing_.erase(owner);
-      self.released_.notify_all();
-    }
-  } const done{*this, owner};
+  const InProgress in_progress(releases_, call_ended_, owner, handle);
+  call_ended_.wait([&] { return !has_earlier(owner, handle) || !requests_.contains(owner); });
   const AdvisoryLocks earlier = take_earlier(owner, handle);
   if (opens_.other_lock_handles(owner.ino, owner.id, handle, 1).empty()) {
     for (const auto kind : {LockRequest::Kind::kFlock, LockRequest::Kind::kPosix})
@@ -96,7 +129,7 @@ void DescriptorLocks::release_owner(const Owner& owner, Handle handle) {
 }
 
 void DescriptorLocks::await_release(const Owner& owner) {
-  released_.wait([&] { return !releasing_.contains(owner); });
+  call_ended_.wait([&] { return !releases_.contains(owner); });
 }
 
 }  // namespace etcfs::fs

@@ -7,7 +7,6 @@
 
 #include <cstdint>
 #include <map>
-#include <set>
 
 #include "fs/advisory/advisory.h"
 #include "fs/open/open_file_table.h"
@@ -18,13 +17,11 @@ class DescriptorLocks {
  public:
   DescriptorLocks(OpenFileTable& opens, Advisory& advisory) : opens_(opens), advisory_(advisory) {}
 
-  // These block.
-  void begin_request(Ino ino, Handle handle, const LockRequest& request);  // not of an unlock
+  // All block.
+  Result<void> lock(const Caller& caller, Ino ino, Handle handle, const LockRequest& request,
+                    bool wait);
   void flush(Ino ino, Handle handle, std::uint64_t owner);
   void release(Ino ino, Handle handle, std::uint64_t flock_owner);
-
-  // Makes the RELEASE of this handle, and of no other, remove the lock. Does not block.
-  void assign(Ino ino, Handle handle, const LockRequest& request);
 
  private:
   struct Owner {
@@ -32,13 +29,17 @@ class DescriptorLocks {
     std::uint64_t id = 0;
     friend auto operator<=>(const Owner&, const Owner&) = default;
   };
-  // What the owner held through `handle` when it first used another one, less its later requests.
+  // What the owner held through `handle` when it first used another one, less its later grants.
   struct Earlier {
     Handle handle = 0;
     AdvisoryLocks locks;
   };
+  class InProgress;
+  using Calls = std::multimap<Owner, Handle>;
 
-  void note_earlier(const Owner& owner, Handle handle);
+  void register_owner(const Owner& owner, Handle handle);
+  void note_grant(const Owner& owner, const LockRequest& request);
+  bool has_earlier(const Owner& owner, Handle handle) const;
   AdvisoryLocks take_earlier(const Owner& owner, Handle handle);
   void release_owner(const Owner& owner, Handle handle);
   void await_release(const Owner& owner);
@@ -46,8 +47,8 @@ class DescriptorLocks {
   OpenFileTable& opens_;
   Advisory& advisory_;
   std::map<Owner, Earlier> earlier_;
-  std::set<Owner> releasing_;
-  rt::Condition released_;
+  Calls requests_, releases_;
+  rt::Condition call_ended_;
 };
 
 }  // namespace etcfs::fs

@@ -96,14 +96,10 @@ Result<void> HandleOps::setlk(const Caller& caller, Ino ino, Handle handle,
   ETCFS_CHECK(d_.opens.take_lock_loss(handle));
   ETCFS_CHECK(d_.shared_memory.before_lock_change(ino, request));
   if (request.type == LockRequest::Type::kUnlock) return d_.advisory.unlock(ino, request);
-  locks_.begin_request(ino, handle, request);
   LockOrigin origin = identify_locker(handle);
   if (wait) ETCFS_CHECK(d_.opens.admit_waiter(origin.taker));
-  const Result<void> locked = d_.advisory.lock(caller, ino, request, wait);
-  if (locked) {
-    locks_.assign(ino, handle, request);  // a close during the wait has removed its owner
-    await_size(ino, handle);
-  }
+  const Result<void> locked = locks_.lock(caller, ino, handle, request, wait);
+  if (locked) await_size(ino, handle);
   // Without a lease, neither a grant nor a conflict is certain.
   if (const Result<void> renewed = d_.lease.wait(); !renewed) {
     if (locked && renewed.error() == Reason::kTimeout) (void)d_.advisory.unlock(ino, request);
