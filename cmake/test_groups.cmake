@@ -10,7 +10,7 @@ etcfs_test_group(src/check repair/fsck repair/volumes)
 etcfs_test_group(src/cluster lock_service lock_soak locks/parts)
 etcfs_test_group(src/cluster lock_modes locks/handoff_policy locks/lock_table membership monitoring/storage_monitor sharing/sharing)
 etcfs_test_group(src/fs advisory/lock_list cache/entry_log cache/name_ranges durability/loss_ledger permissions/permissions
-                 durability/processes store/family_contents)
+                 advisory/local_locks durability/processes store/family_contents)
 etcfs_test_group(src/fs file/allocate file/components file/file_random file/write_back file/writeback/writeback)
 etcfs_test_group(src/fs file/file_io file/space_admission file/together)
 etcfs_test_group(src/fs file/checksums file/clusters file/far_out file/extents/extent_tree file/extents/record_layout)
