@@ -1136,7 +1136,7 @@ add_directed([
 ], "block_test *")
 add_directed([
     ("close: a lock overtakes a RELEASE", "src/fs/data/descriptor_locks.cc",
-     "    await_release(owner);\n    while", "    while", "ALockDoesNotOvertake"),
+     "    await_release(owner);\n    if", "    if", "ALockDoesNotOvertake"),
     ("close: a late RELEASE drops all locks", "src/fs/data/descriptor_locks.cc",
      "if (opens_.other_lock_handles(owner.ino, owner.id, handle, 1).empty())", "if (true)", "ALateReleaseKeeps"),
     ("close: a waiter keeps the old ranges", "src/fs/data/descriptor_locks.cc", "return gave_way;", "return false;",

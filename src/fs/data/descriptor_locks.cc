@@ -1,6 +1,5 @@
 #include "fs/data/descriptor_locks.h"
 
-#include <set>
 #include <utility>
 
 namespace etcfs::fs {
@@ -9,12 +8,12 @@ namespace {
 // Beyond this number, a closed descriptor's ranges stay until the owner's last RELEASE.
 constexpr std::size_t kMaxEarlierLocks = 64;
 
-}  // namespace
-
-class DescriptorLocks::InProgress {
+// Keeps an entry in `calls` for the duration of a call.
+template <class Calls>
+class InProgress {
  public:
-  InProgress(Calls& calls, rt::Condition& ended, const Owner& owner, Handle handle)
-      : calls_(calls), ended_(ended), entry_(calls.emplace(owner, handle)) {}
+  InProgress(Calls& calls, rt::Condition& ended, const typename Calls::value_type& entry)
+      : calls_(calls), ended_(ended), entry_(calls.insert(calls.end(), entry)) {}
   ~InProgress() {
     calls_.erase(entry_);
     ended_.notify_all();
@@ -25,39 +24,58 @@ class DescriptorLocks::InProgress {
  private:
   Calls& calls_;
   rt::Condition& ended_;
-  const Calls::iterator entry_;
+  const typename Calls::iterator entry_;
 };
 
-// An open file has one handle, so another handle with the owner of a flock is closed. A range's
-// owner may instead be a process with two descriptors.
+}  // namespace
+
 Result<void> DescriptorLocks::lock(const Caller& caller, Ino ino, Handle handle,
                                    const LockRequest& request, bool wait) {
   const Owner owner{ino, request.owner};
-  bool gave_way = false;  // to a RELEASE, whose locks may be what the other holder waits for
-  Caller waiter = caller;
-  waiter.interrupted = [&] {
-    if (caller.interrupted && caller.interrupted()) return true;
+  for (;;) {
+    await_release(owner);
+    if (request.kind == LockRequest::Kind::kFlock) release_other_handles(owner, handle);
+    register_owner(owner, handle);
+    const std::optional<Result<void>> locked =
+        earlier_.contains(owner) ? lock_unless_released(caller, owner, request, wait)
+                                 : advisory_.lock(caller, ino, request, wait);
+    if (!locked) {
+      if (opens_.file(handle)) continue;
+      return Reason::kInterrupted;
+    }
+    if (*locked) {
+      register_owner(owner, handle);  // a close during the wait has removed it
+      note_grant(owner, request);
+    }
+    return *locked;
+  }
+}
+
+// An open file has one handle, so another handle with the owner of a flock is closed. A range's
+// owner may instead be a process with two descriptors.
+void DescriptorLocks::release_other_handles(const Owner& owner, Handle handle) {
+  for (;;) {
+    const std::vector<Handle> closed = opens_.other_lock_handles(owner.ino, owner.id, handle, 1);
+    if (closed.empty()) return;
+    release_owner(owner, closed.front());
+  }
+}
+
+// The locks of that RELEASE may be what the holder of the requested range is waiting for.
+std::optional<Result<void>> DescriptorLocks::lock_unless_released(Caller caller, const Owner& owner,
+                                                                  const LockRequest& request,
+                                                                  bool wait) {
+  bool gave_way = false;
+  caller.interrupted = [&, signalled = std::move(caller.interrupted)] {
+    if (signalled && signalled()) return true;
     const auto release = releases_.find(owner);
     gave_way = release != releases_.end() && has_earlier(owner, release->second);
     return gave_way;
   };
-  do {
-    await_release(owner);
-    while (request.kind == LockRequest::Kind::kFlock) {
-      const std::vector<Handle> closed = opens_.other_lock_handles(ino, owner.id, handle, 1);
-      if (closed.empty()) break;
-      release_owner(owner, closed.front());
-    }
-    register_owner(owner, handle);
-    const InProgress in_progress(requests_, call_ended_, owner, handle);
-    const Result<void> locked = advisory_.lock(waiter, ino, request, wait);
-    if (!locked && locked.error() == Reason::kInterrupted) continue;
-    if (!locked) return locked;
-    register_owner(owner, handle);  // a close during the wait has removed it
-    note_grant(owner, request);
-    return {};
-  } while (std::exchange(gave_way, false) && opens_.file(handle));
-  return Reason::kInterrupted;
+  const InProgress in_progress(requests_, call_ended_, owner);
+  Result<void> locked = advisory_.lock(caller, owner.ino, request, wait);
+  if (gave_way && !locked && locked.error() == Reason::kInterrupted) return std::nullopt;
+  return locked;
 }
 
 void DescriptorLocks::register_owner(const Owner& owner, Handle handle) {
@@ -112,7 +130,7 @@ void DescriptorLocks::release(Ino ino, Handle handle, std::uint64_t flock_owner)
 // An unlock is repeated when the list moves, so it and a request could overtake each other.
 void DescriptorLocks::release_owner(const Owner& owner, Handle handle) {
   await_release(owner);
-  const InProgress in_progress(releases_, call_ended_, owner, handle);
+  const InProgress in_progress(releases_, call_ended_, {owner, handle});
   call_ended_.wait([&] { return !has_earlier(owner, handle) || !requests_.contains(owner); });
   const AdvisoryLocks earlier = take_earlier(owner, handle);
   if (opens_.other_lock_handles(owner.ino, owner.id, handle, 1).empty()) {

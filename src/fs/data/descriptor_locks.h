@@ -7,6 +7,8 @@
 
 #include <cstdint>
 #include <map>
+#include <optional>
+#include <set>
 
 #include "fs/advisory/advisory.h"
 #include "fs/open/open_file_table.h"
@@ -34,9 +36,11 @@ class DescriptorLocks {
     Handle handle = 0;
     AdvisoryLocks locks;
   };
-  class InProgress;
-  using Calls = std::multimap<Owner, Handle>;
 
+  void release_other_handles(const Owner& owner, Handle handle);
+  // Returns nothing if the request has left the queue for the RELEASE of the earlier handle.
+  std::optional<Result<void>> lock_unless_released(Caller caller, const Owner& owner,
+                                                   const LockRequest& request, bool wait);
   void register_owner(const Owner& owner, Handle handle);
   void note_grant(const Owner& owner, const LockRequest& request);
   bool has_earlier(const Owner& owner, Handle handle) const;
@@ -47,7 +51,8 @@ class DescriptorLocks {
   OpenFileTable& opens_;
   Advisory& advisory_;
   std::map<Owner, Earlier> earlier_;
-  Calls requests_, releases_;
+  std::multiset<Owner> requests_;     // in progress, of owners with earlier locks
+  std::map<Owner, Handle> releases_;  // in progress
   rt::Condition call_ended_;
 };
 

@@ -31,8 +31,6 @@ inline bool writes(int open_flags) { return (open_flags & O_ACCMODE) != O_RDONLY
 inline bool may_map_writable(int open_flags) { return (open_flags & O_ACCMODE) == O_RDWR; }
 
 struct OpenFile {
-  using LockOwners = std::map<std::uint64_t, Kept>;
-
   Ino ino;
   int flags = 0;
   bool directory = false;
@@ -43,7 +41,8 @@ struct OpenFile {
   bool stops_holders = false, holders_pending = false, new_failure = false;  // see OpenDescriptor
   bool refuses_mappings = false;
   bool unchecked_lock = false;  // see OpenFileTable::set_lock_unchecked()
-  LockOwners lock_owners;       // they have locked through it and have not closed it since
+  // They have locked through it and have not closed it since.
+  std::map<std::uint64_t, Kept> lock_owners;
   std::vector<LockedHandle::Owner> lost_owners;  // with stops_holders; empty: unknown
   std::int32_t opener = 0;                       // a thread; 0: unknown
   Time opened{};
