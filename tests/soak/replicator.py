@@ -104,3 +104,11 @@ class Replicator(Commander):
             if (name := volume["name"]).startswith(REPLICATED) and name not in (self.source, self.copy) \
                     and not volume["removing"]:
                 self.ctl("volume", "remove", self.path(), name, "--yes", "--force")
+        if self.source:
+            self.remove_inherited_snapshots()
+
+    def remove_inherited_snapshots(self):
+        """A promoted copy keeps the snapshots that it has received, and --snapshots would pass them on for ever."""
+        for snapshot in json.loads(self.ctl("snapshot", "list", self.path(self.source), "--json"))["snapshots"]:
+            if snapshot["name"] not in self.points and not snapshot["holds"] and not snapshot["removed"]:
+                self.ctl("snapshot", "remove", self.path(), "--id", snapshot["id"])
