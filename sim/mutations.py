@@ -657,7 +657,9 @@ REPLICATION_MUTATIONS = [
      "NoSwitchFollows"),
     ("copy: a switch ignores the lock", DERIVED, "if (lock) return", "if (false) return", "NoSwitchFollows"),
     ("copy: a promotion ignores the intent", REPLICA_SERVICE,
-     "if (!intent || intent->record.volume != id) break;", "break;", "APromotionTakes"),
+     "ETCFS_CHECK(d_.editor.await_snapshot(id, task));", "(void)task;", "APromotionTakes"),
+    ("copy: an aborted switch reports damage", "src/fs/snapshots/snapshot_creator.cc",
+     "!pinned && reports_damage", "false && reports_damage", "AnAbortedSwitch"),
 ]
 add_directed(REPLICATION_MUTATIONS, "volume_scenario_test Replication")
 add_directed([
@@ -667,7 +669,13 @@ add_directed([
      "if (begin.chained) request", "if (false) request", "APipeThatEnds"),
     ("copy: a reversal keeps no files", "src/replica/receiver.cc",
      "request.discard = options_.discard;", "request.discard = true;", "AnInterruptedReversal"),
+    ("copy: a run overtakes a killed receiver's request", "src/replica/receiver.cc",
+     ".when_idle = true", ".when_idle = false", "ARunWaitsFor"),
 ], "volume_scenario_test ReplicationProtocol")
+add_directed([
+    ("clone: a fenced node reports damage", "src/fs/volumes/volume_service.cc",
+     "valid = d_.lease.wait(); !valid", "valid = d_.lease.wait(); false", "AFencedNode"),
+], "volume_scenario_test VolumeFaults")
 add_directed([
     ("rejoin: the node serves no request for space", "src/block/space.cc",
      "if (!resuming())", "if (!restoring)", "ARejoiningNodeKeepsOnly"),

@@ -1,4 +1,5 @@
 // Snapshots and clones under power cuts and device errors. VolumeBed checks their bytes.
+#include "fs/filesystem.h"
 #include "sim/volumes/scene.h"
 
 namespace etcfs::sim {
@@ -59,6 +60,61 @@ TEST(VolumeFaults, ASnapshotKeepsItsBlocksUntilItsTokenIsErased) {
     s.a.fail_device({});
     s.settle();
     EXPECT_FALSE(s.has(s.all("pin")));
+  });
+}
+
+// The bed's own requests hide the reply of a fenced node.
+std::size_t begin_on_b(Scene& s, const meta::ControlRequest& request, meta::ControlReply& reply) {
+  const auto send = [request, &reply](fs::Filesystem& fs) -> Result<void> {
+    ETCFS_TRY(const fs::OpenReply session, fs.opendir(kRootIno));
+    reply = fs.control(session.handle, request);
+    return fs.releasedir(kRootIno, session.handle);
+  };
+  return s.begin([&s, send] { return s.b.run("send", send) ? 0 : kInterrupted; });
+}
+
+TEST(VolumeFaults, AFencedNodeDoesNotReportTheFreedOriginOfItsCloneAsDamaged) {
+  play({}, [](Scene& s) {
+    TestSnapshot& origin = s.snapshot(s.a, s.volume);
+    meta::ControlReply reply;
+    const Barrier barrier(s.b, Barrier::kAfterRead, s.all("snapmap"));
+    const auto clone = begin_on_b(s,
+                                  {.operation = meta::ControlOperation::kCloneVolume,
+                                   .parent = kRootIno,
+                                   .name = "late",
+                                   .snapshot = origin.id},
+                                  reply);
+    barrier.await(s);
+    const auto partition = s.begin([&] { return s.b.partition(30s), 0; });
+    s.ok(s.remove(s.a, origin));
+    s.settle();
+    s.reuse_free_blocks(s.a);
+    barrier.open();
+    s.join(partition);
+    EXPECT_EQ(s.join(clone), kInterrupted);
+    EXPECT_EQ(reply.message.find("damaged"), std::string::npos) << reply.message;
+  });
+}
+
+// Node B is stopped between the two copies of the manifest, and node A releases the first.
+TEST(VolumeFaults, AFencedNodeDoesNotReportItsReleasedSnapshotAsDamaged) {
+  play({}, [](Scene& s) {
+    bool written = false;
+    s.b.after_write = [&](const meta::Txn& txn) {
+      if (changes(txn, s.all("snapmap")) && !std::exchange(written, true)) rt::sleep_for(1ms);
+    };
+    meta::ControlReply reply;
+    const auto creation = begin_on_b(s,
+                                     {.operation = meta::ControlOperation::kCreateSnapshot,
+                                      .name = "late",
+                                      .volume = s.volume.id},
+                                     reply);
+    while (!written) rt::sleep_for(100us);
+    s.b.pause(20s);
+    s.settle();
+    EXPECT_EQ(s.join(creation), kInterrupted);
+    s.b.after_write = {};
+    EXPECT_EQ(reply.message.find("damaged"), std::string::npos) << reply.message;
   });
 }
 

@@ -257,6 +257,67 @@ TEST(ReplicationProtocol, AnInterruptedReversalKeepsTheFilesOfTheOldSource) {
   });
 }
 
+// The daemon goes on with the last request of a receiver that was killed.
+TEST(ReplicationProtocol, ARunWaitsForTheRequestOfAKilledReceiver) {
+  for (const auto last :
+       {ReplicaLink::Operation::kReceiveSnapshot, ReplicaLink::Operation::kDemoteVolume})
+    play({.device_bytes = 16 * kMiB}, [last](Scene& s) {
+      TestVolume& source = s.new_volume();
+      s.ok(s.create(s.a, source));
+      TestCopy& copy = s.new_copy(source);
+      s.ok(s.replicate(s.a, s.b, copy));
+      s.ok(s.promote(s.b, copy));
+      TestVolume& promoted = s.volumes().back();
+      s.write(s.b, promoted, 2, 4);
+      const ReplicateRun reversal{.source = promoted.id,
+                                  .open = {source.name, 2, /*reverse=*/true}};
+      ReplicateRun killed = reversal;
+      meta::ControlRequest pending;
+      killed.kills_receiver = [&](const auto& request) {
+        return (pending = request).operation == last;
+      };
+      EXPECT_FALSE(run_replication(s.cluster(), s.b, s.a, killed));
+
+      const bool demotes = last == ReplicaLink::Operation::kDemoteVolume;
+      const Barrier barrier(s.a, Barrier::kBeforeWrite, s.all(demotes ? "vfam" : "snapname"));
+      const auto late = s.begin([&] { return send_request(s.a, pending); });
+      barrier.await(s);
+      const auto next = s.begin([&] {
+        const auto report = run_replication(s.cluster(), s.b, s.b, reversal);
+        EXPECT_TRUE(report) << report.message();
+        return 0;
+      });
+      rt::sleep_for(5s);
+      barrier.open();
+      s.ok(s.join(late));
+      s.join(next);
+      Contents expected, found;
+      s.ok(s.read_tree(s.a, promoted.name, expected));
+      s.ok(s.read_tree(s.a, source.name, found));
+      EXPECT_EQ(found, expected);
+      for (std::size_t file = 0; file < found.size(); file++)
+        source.states[0].files[file] = FileHistory(found[file]);
+    });
+}
+
+TEST(ReplicationProtocol, ARunUsesTheCopyThatAKilledReceiverHasJustCreated) {
+  play({.device_bytes = 16 * kMiB}, [](Scene& s) {
+    const TestCopy& copy = s.new_copy(s.volume);
+    ReplicateRun run{.source = s.volume.id, .open = {copy.name, 2}};
+    run.kills_receiver = [&s](meta::ControlRequest request) {
+      if (request.operation != ReplicaLink::Operation::kCreateCopy) return false;
+      request.replica->link += 2;
+      s.ok(send_request(s.a, request));
+      return false;
+    };
+    EXPECT_TRUE(run_replication(s.cluster(), s.a, s.b, run));
+    Contents expected, found;
+    s.ok(s.read_tree(s.a, s.volume.name, expected));
+    s.ok(s.read_tree(s.a, copy.name, found));
+    EXPECT_EQ(found, expected);
+  });
+}
+
 TEST(ReplicationProtocol, OnlyUnchangedFilesOutlastTheirSnapshot) {
   play({.device_bytes = 16 * kMiB}, [](Scene& s) {
     s.write(s.a, s.volume, 1, 2);
@@ -388,6 +449,21 @@ TEST(Replication, TheBaseAndTheStreamAreDeletedDuringTheSwitch) {
     EXPECT_EQ(link.shown(s.b), link.staged);
     const meta::ControlRequest next = link.stage();
     s.ok(link.receive(s.b, next));
+  });
+}
+
+TEST(Replication, AnAbortedSwitchDoesNotReportItsFreedStreamAsDamaged) {
+  play_replica([](Scene& s, ReplicaLink& link) {
+    const meta::ControlRequest request = link.stage();
+    const Barrier barrier(s.a, Barrier::kAfterRead, s.all("snapmap"));
+    const auto transfer = s.begin([&] { return link.receive(s.a, request); });
+    barrier.await(s);
+    s.abort_creation();
+    link.unstage(s.b);
+    s.reuse_free_blocks(s.b);
+    barrier.open();
+    EXPECT_EQ(s.join(transfer), EBUSY);
+    link.stage();  // play_replica() deletes a staged file
   });
 }
 

@@ -130,7 +130,8 @@ class SimStagedFile final : public replica::LockedFile {
 
 class SimMount final : public replica::Mount {
  public:
-  explicit SimMount(Host& host) : host_(host), name_(host.name()) {}
+  explicit SimMount(Host& host, decltype(ReplicateRun::kills_receiver) kills = {})
+      : host_(host), name_(host.name()), kills_(std::move(kills)) {}
 
   const std::string& mountpoint() const override { return name_; }
   std::string description() const override { return name_; }
@@ -138,6 +139,7 @@ class SimMount final : public replica::Mount {
   Result<void> check_shared_locks() override { return {}; }
 
   meta::ControlReply call(const meta::ControlRequest& request) override {
+    if (kills_ && kills_(request)) return {ECONNRESET, "the receiver was killed"};
     meta::ControlReply reply;
     const Result<void> done = host_.run("replicate", [&](fs::Filesystem& fs) -> Result<void> {
       ETCFS_TRY(const fs::OpenReply session, fs.opendir(kRootIno));
@@ -184,14 +186,15 @@ class SimMount final : public replica::Mount {
 
   Host& host_;
   const std::string name_;
+  const decltype(ReplicateRun::kills_receiver) kills_;
   std::optional<VolumeId> locked_;
 };
 
-void receive_on(Host& host, SimPipe::Link& link) {
+void receive_on(Host& host, SimPipe::Link& link, const ReplicateRun& run) {
   SimPipe pipe(link, 1);
   replica::Channel channel(pipe, "the source");
-  const auto locate = [&host](const std::string& path) -> Result<replica::Place> {
-    return replica::Place{std::make_shared<SimMount>(host), kRootIno, path};
+  const auto locate = [&](const std::string& path) -> Result<replica::Place> {
+    return replica::Place{std::make_shared<SimMount>(host, run.kills_receiver), kRootIno, path};
   };
   const Result<replica::Frame> first = channel.read();
   const Result<void> done =
@@ -223,7 +226,7 @@ Result<replica::SendReport> run_replication(Cluster& cluster, Host& sender, Host
                                             const ReplicateRun& run) {
   SimPipe::Link link{.budget = run.cut_after};
   rt::Group remote(rt::Runtime::current(), "volume receive");
-  remote.spawn([&] { receive_on(receiver, link); });
+  remote.spawn([&] { receive_on(receiver, link, run); });
   Result<replica::SendReport> report = send_from(cluster, sender, link, run);
   remote.wait();
   return report;

@@ -81,16 +81,16 @@ struct VolumeComponents {
   SnapshotScheduler scheduler{{c.lifecycle, c.reader, c.limits, catalog, c.guarded, board, creator,
                                snapshots, editor, read_only, c.options.schedule_hour}};
   ReplicaService replicas{
-      {d.super, c.limits, c.guarded, catalog, board, creator, editor, loader, replacer}};
+      {d.super, c.limits, c.guarded, catalog, creator, editor, loader, replacer}};
   OwnerCounter counter{{d.kv, d.guard, d.stream, c.reader, catalog, board, c.escrow}};
   OwnerLimits owners{{d.stream, d.device, c.limits, catalog, board, editor, c.escrow, counter}};
   JobRunner runner{{d.keys, d.stream, d.membership, d.space, c.lifecycle, c.reader, c.quota, board,
                     counter, snapshots, origins, scheduler, editor, loader, remover, read_only}};
   OverwriteSwitcher switcher{
       {d.space, c.device, d.locks, c.io, c.lifecycle, c.reader, catalog, c.escrow}};
-  VolumeService service{{d.super,  d.stream, c.limits, editor,    catalog,    c.escrow,  owners,
-                         c.runner, waits,    creator,  snapshots, holds,      scheduler, loader,
-                         remover,  changes,  replicas, repairer,  unverified, read_only}};
+  VolumeService service{{d.super, d.stream, c.lease, c.limits, editor,    catalog,    c.escrow,
+                         owners,  c.runner, waits,   creator,  snapshots, holds,      scheduler,
+                         loader,  remover,  changes, replicas, repairer,  unverified, read_only}};
   ControlSessions sessions{{c.lifecycle, service}};
   VolumeUsage usage{{d.kv, d.keys, c.lease, c.cache, c.escrow}};
   LockBudget lock_budget{{c.advisory, views, usage, c.status, c.limits}};

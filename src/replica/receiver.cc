@@ -89,10 +89,12 @@ Result<void> Receiver::lock_destination() {
   staging_.emplace(*place.mount, volume.record.lineage_of(volume.id));
   ETCFS_CHECK(staging_->lock().context(path));
 
-  // The previous holder of the lock may have changed it.
+  // The previous holder of the lock may have changed it. If that process was killed, its last
+  // request may still be running.
   ETCFS_TRY(const meta::ControlReply now,
             site_->call({.operation = ControlOperation::kListVolumes,
-                         .volume = volume.record.lineage_of(volume.id)}));
+                         .volume = volume.record.lineage_of(volume.id),
+                         .when_idle = true}));
   if (now.volumes.empty() || now.volumes[0].removing) return invalid(path + " has been removed");
   return site_->select(now.volumes[0]);
 }
@@ -184,8 +186,10 @@ Result<meta::VolumeInfo> Receiver::find_or_create(const Place& place) {
   meta::ControlRequest request{
       .operation = ControlOperation::kCreateCopy, .parent = place.parent, .name = place.name};
   request.replica = {.link = rt::Runtime::current().random() | 1};
-  ETCFS_TRY(const meta::ControlReply reply, site_->call(request));
-  return reply.volumes.at(0);
+  const Result<meta::ControlReply> reply = site_->call(request);
+  if (reply) return reply->volumes.at(0);
+  ETCFS_TRY(const auto made, find(place));  // by the request of a killed receiver
+  return made ? Result<meta::VolumeInfo>(*made) : reply.failure();
 }
 
 void Receiver::discard_abandoned() {

@@ -23,6 +23,11 @@ Err aborted() {
              "history, or it took too long; the nodes' logs say which");
 }
 
+// kInvalid is DerivedManifest's error for a damaged stream.
+bool reports_damage(Reason reason) {
+  return reason == Reason::kCorrupt || reason == Reason::kChecksum || reason == Reason::kInvalid;
+}
+
 }  // namespace
 
 Result<SnapshotCreator::Created> SnapshotCreator::create(const meta::ControlRequest& request,
@@ -76,7 +81,7 @@ Result<std::vector<SnapshotCreator::Made>> SnapshotCreator::create_each(
       ETCFS_CHECK(begin_member(intent, next));
     }
     member.volume = volume;
-    ETCFS_TRY(made.emplace_back(), make(next, intent.modified, member, task, scheduled_hour));
+    ETCFS_TRY(made.emplace_back(), make(next, intent, member, task, scheduled_hour));
     next.v -= made.back().created.info.record.numbers();
   }
   ETCFS_CHECK(task.report("finishing"));
@@ -109,7 +114,7 @@ Result<void> SnapshotCreator::begin_member(const StoredJob& intent, SnapshotId i
   }
 }
 
-Result<SnapshotCreator::Made> SnapshotCreator::make(SnapshotId id, Revision intent,
+Result<SnapshotCreator::Made> SnapshotCreator::make(SnapshotId id, const StoredJob& intent,
                                                     const meta::ControlRequest& request, Task& task,
                                                     std::uint64_t scheduled_hour) const {
   ETCFS_CHECK(task.report("reading records"));
@@ -130,12 +135,14 @@ Result<SnapshotCreator::Made> SnapshotCreator::make(SnapshotId id, Revision inte
     info.record.holds = {meta::kReplicationHold};
   }
   const Result<block::BlockSet> blocks =
-      build_manifest(d_.services, id, intent, info.record, request, task);
+      build_manifest(d_.services, id, intent.modified, info.record, request, task);
   const Result<std::set<ArenaNo>> pinned =
-      blocks ? d_.pins.add(id, intent, info.record.volume, d_.super.arena_blocks, *blocks)
+      blocks ? d_.pins.add(id, intent.modified, info.record.volume, d_.super.arena_blocks, *blocks)
              : blocks.failure();
   if (!pinned && (pinned.error() == Reason::kCompacted || pinned.error() == Reason::kConflict))
     return aborted();
+  // Only the intent keeps the manifests and the staged changes from being freed.
+  if (!pinned && reports_damage(pinned.error())) ETCFS_CHECK(reread(intent));
   ETCFS_CHECK(pinned);
   if (info.id.v < meta::kLastSnapshot.v + info.record.numbers())
     return Err(Reason::kNoSpace, "the inode numbers for snapshots are used up");

@@ -49,8 +49,8 @@ class SnapshotCreator {
   // Reserves the number of a group's next snapshot, with a job that releases it after an abort.
   Result<void> begin_member(const StoredJob& intent, SnapshotId id) const;
   // Writes the manifest and the pins of the request's volume, as of the intent's revision.
-  Result<Made> make(SnapshotId id, Revision intent, const meta::ControlRequest& request, Task& task,
-                    std::uint64_t scheduled_hour) const;
+  Result<Made> make(SnapshotId id, const StoredJob& intent, const meta::ControlRequest& request,
+                    Task& task, std::uint64_t scheduled_hour) const;
   std::string subject_of(VolumeId volume) const;  // for a message; blocks
   // The intent as it is now. Fails if it has been aborted.
   Result<StoredJob> reread(const StoredJob& intent) const;

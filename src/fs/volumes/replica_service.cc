@@ -2,14 +2,11 @@
 
 #include "base/log.h"
 #include "base/text.h"
-#include "fs/jobs/job_waits.h"
 #include "fs/snapshots/snapshot_list.h"
 #include "volume/replicas.h"
 
 namespace etcfs::fs {
 namespace {
-
-constexpr Nanos kSwitchPollInterval = 20ms;
 
 // Makes the request one for the live tree of a copy. CopyTree relies on the mode.
 void ask_for_empty_root(meta::ControlRequest& request) {
@@ -124,11 +121,7 @@ Result<void> ReplicaService::set_copy(const meta::ControlRequest& request, Task&
 Result<meta::SnapshotInfo> ReplicaService::settled_content(VolumeId id, const meta::Volume& record,
                                                            Task& task) const {
   if (record.replica.copy_of == 0) return invalid("the volume is not a replica");
-  for (;; rt::sleep_for(kSwitchPollInterval)) {
-    ETCFS_TRY(const auto intent, d_.board.read(JobKind::kCreate, {}));
-    if (!intent || intent->record.volume != id) break;
-    ETCFS_CHECK(task.wait_for(snapshot_in_progress(intent->record)));
-  }
+  ETCFS_CHECK(d_.editor.await_snapshot(id, task));
   ETCFS_TRY(auto shown, volume::shown_snapshot(d_.catalog, id, record));
   if (!shown) return invalid("the replica has no files, because no transfer to it has ended");
   return std::move(*shown);

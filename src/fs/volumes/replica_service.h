@@ -14,7 +14,6 @@ class ReplicaService {
     StoreLimits& limits;
     const GuardedWriter& writer;
     const volume::Catalog& catalog;
-    const JobBoard& board;
     SnapshotCreator& creator;
     const VolumeEditor& editor;
     const VolumeLoader& loader;

@@ -1,6 +1,7 @@
 #include "fs/volumes/volume_editor.h"
 
 #include "base/text.h"
+#include "fs/jobs/job_waits.h"
 
 namespace etcfs::fs {
 namespace {
@@ -49,6 +50,20 @@ Result<VolumeEditor::Edited> VolumeEditor::edit(VolumeId volume, Task& task,
     if (!at) continue;
     edited.at = *at;
     return edited;
+  }
+}
+
+Result<void> VolumeEditor::await_idle(VolumeId volume, Task& task) const {
+  meta::Txn unused;
+  ETCFS_TRY(const Edited unlocked, read(volume, task, unused));
+  return await_snapshot(unlocked.id, task);
+}
+
+Result<void> VolumeEditor::await_snapshot(VolumeId id, Task& task) const {
+  for (;; rt::sleep_for(kLockedRecordPause)) {
+    ETCFS_TRY(const auto intent, d_.board.read(JobKind::kCreate, {}));
+    if (!intent || intent->record.volume != id) return {};
+    ETCFS_CHECK(task.wait_for(snapshot_in_progress(intent->record)));
   }
 }
 

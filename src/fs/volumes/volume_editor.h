@@ -31,6 +31,11 @@ class VolumeEditor {
   // a lineage. kNotFound if the volume has been removed.
   Result<Edited> edit(VolumeId volume, Task& task, const Edit& edit) const;
 
+  // Waits until the record is not locked, and no snapshot of the volume is being created.
+  Result<void> await_idle(VolumeId volume, Task& task) const;
+  // Waits until no snapshot of the volume with this number is being created.
+  Result<void> await_snapshot(VolumeId id, Task& task) const;
+
   // JobRunner ends a lock that is dropped without unlock() or release().
   struct Lock : Edited {
     std::unique_ptr<JobBoard::Claim> claim;

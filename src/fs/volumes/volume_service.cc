@@ -61,7 +61,7 @@ meta::ControlReply VolumeService::serve(const meta::ControlRequest& asked, Task&
   meta::ControlReply reply;
   meta::ControlRequest request = asked;
   Result<void> done = check(request);
-  if (done) done = resolve(request);
+  if (done) done = resolve(request, task);
   if (done) done = dispatch(request, task, temporaries, reply);
   while (!done && done.error() == Reason::kNotFound) {
     const Result<bool> replaced = follow_rollback(d_.catalog, asked.volume, request);
@@ -75,6 +75,9 @@ meta::ControlReply VolumeService::serve(const meta::ControlRequest& asked, Task&
     annotate(request, reply);
     return reply;
   }
+  // After a fence, other nodes may have freed the records and blocks that the request has read.
+  if (done.error() == Reason::kCorrupt || done.error() == Reason::kChecksum)
+    if (Result<void> valid = d_.lease.wait(); !valid) done = std::move(valid);
   const Reason reason = done.error();
   if (reason == Reason::kFenced || reason == Reason::kShutdown)
     return {ECONNRESET, "the node was fenced or unmounted, and the request may or may not be done"};
@@ -139,8 +142,12 @@ Result<void> VolumeService::check(const meta::ControlRequest& request) const {
   return {};
 }
 
-Result<void> VolumeService::resolve(meta::ControlRequest& request) const {
+Result<void> VolumeService::resolve(meta::ControlRequest& request, Task& task) const {
   if (request.volume == VolumeId{}) return {};
+  if (request.when_idle)
+    if (const Result<void> idle = d_.editor.await_idle(request.volume, task);
+        !idle && idle.error() != Reason::kNotFound)
+      return idle;
   ETCFS_TRY(request.volume, request.operation == Op::kListSnapshots
                                 ? d_.catalog.lineage(request.volume)
                                 : d_.catalog.current_number(request.volume));

@@ -22,6 +22,7 @@ class VolumeService {
   struct Deps {
     const meta::Super& super;
     meta::CommitStream& stream;
+    const LeaseMonitor& lease;
     StoreLimits& limits;
     const VolumeEditor& editor;
     const volume::Catalog& catalog;
@@ -52,8 +53,9 @@ class VolumeService {
 
  private:
   Result<void> check(const meta::ControlRequest& request) const;
-  // Replaces a lineage with its number, and the reverse for a list of snapshots.
-  Result<void> resolve(meta::ControlRequest& request) const;
+  // Replaces a lineage with its number, and the reverse for a list of snapshots. With
+  // `when_idle` it waits first, because the awaited request may change that number.
+  Result<void> resolve(meta::ControlRequest& request, Task& task) const;
   Result<void> add_volume(Result<VolumeEditor::Edited> edited, meta::ControlReply& reply) const;
   Result<void> dispatch(const meta::ControlRequest& request, Task& task, Temporaries& temporaries,
                         meta::ControlReply& reply) const;

@@ -27,7 +27,8 @@ enum class ControlOperation : std::uint32_t {
   // volume, keep_snapshots, remove_snapshots -> the volume and the removed snapshots, as they were.
   // The space returns in the background.
   kRemoveVolume = 5,
-  kListVolumes = 6,  // optional volume, or parent and name; with_files -> that one, or all
+  // optional volume and when_idle, or parent and name; with_files -> that one, or all
+  kListVolumes = 6,
   // volume (0: the whole filesystem), name, label, temporary -> the snapshot. A temporary one is
   // removed when the client's connection ends.
   kCreateSnapshot = 7,
@@ -123,6 +124,9 @@ struct ControlRequest {
   // A removal or a rollback fails with EBUSY while any node has a file of the volume open.
   bool if_unused = false;
   bool with_files = false;  // fills VolumeInfo::root
+  // The listing waits for the requests that are changing the volume or adding a snapshot to it. A
+  // daemon of release 0.3 does not wait.
+  bool when_idle = false;
   std::vector<VolumeId> group;
 };
 inline constexpr std::uint64_t kAutomaticLimit = UINT64_MAX;

@@ -90,6 +90,7 @@ std::string encode(const ControlRequest& request) {
     out.set_carried_hour(request.carried->scheduled_hour);
   }
   out.set_with_files(request.with_files);
+  out.set_when_idle(request.when_idle);
   for (const VolumeId volume : request.group) out.add_group(volume.v);
   out.set_without_usage(request.without_usage);
   if (request.keep) out.set_keep(*request.keep);
@@ -137,6 +138,7 @@ Result<ControlRequest> decode_control_request(std::string_view bytes) {
   if (in.has_carried_created()) request.carried = {in.carried_created(), in.carried_hour()};
   request.if_unused = (in.operation() & kIfUnused) != 0;
   request.with_files = in.with_files();
+  request.when_idle = in.when_idle();
   for (const std::uint64_t volume : in.group()) {
     if (!is_family(volume)) return Reason::kCorrupt;
     request.group.push_back(VolumeId{volume});
