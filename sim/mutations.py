@@ -674,7 +674,7 @@ add_directed([
 ], "volume_scenario_test ReplicationProtocol")
 add_directed([
     ("clone: a fenced node reports damage", "src/fs/volumes/volume_service.cc",
-     "valid = d_.lease.wait(); !valid", "valid = d_.lease.wait(); false", "AFencedNode"),
+     "valid = d_.lease.wait();", "valid = Result<void>();", "AFencedNode"),
 ], "volume_scenario_test VolumeFaults")
 add_directed([
     ("rejoin: the node serves no request for space", "src/block/space.cc",

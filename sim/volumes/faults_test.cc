@@ -63,58 +63,48 @@ TEST(VolumeFaults, ASnapshotKeepsItsBlocksUntilItsTokenIsErased) {
   });
 }
 
-// The bed's own requests hide the reply of a fenced node.
-std::size_t begin_on_b(Scene& s, const meta::ControlRequest& request, meta::ControlReply& reply) {
-  const auto send = [request, &reply](fs::Filesystem& fs) -> Result<void> {
+// Once node B has written a key of this kind, its requests reach etcd only after its fence. The
+// other node has removed the manifest by then. Returns the message of the reply, if there was one.
+std::string message_after_fence(Scene& s, const meta::ControlRequest& request, const char* kind,
+                                const std::function<void()>& meanwhile) {
+  bool written = false;
+  s.b.after_write = [&](const meta::Txn& txn) {
+    if (changes(txn, s.all(kind)) && !std::exchange(written, true))
+      s.b.set_message_faults({.request_delay = 8s, .watches_stall = true});
+  };
+  meta::ControlReply reply;  // the bed's own requests hide that of a fenced node
+  const auto send = [&](fs::Filesystem& fs) -> Result<void> {
     ETCFS_TRY(const fs::OpenReply session, fs.opendir(kRootIno));
     reply = fs.control(session.handle, request);
     return fs.releasedir(kRootIno, session.handle);
   };
-  return s.begin([&s, send] { return s.b.run("send", send) ? 0 : kInterrupted; });
+  const auto sent = s.begin([&] { return s.b.run("send", send) ? 0 : kInterrupted; });
+  s.await("the write", [&] { return written; });
+  meanwhile();
+  rt::sleep_for(20s);
+  s.b.after_write = {};
+  s.b.set_message_faults({});
+  s.join(sent);
+  return reply.message;
 }
 
-TEST(VolumeFaults, AFencedNodeDoesNotReportTheFreedOriginOfItsCloneAsDamaged) {
+TEST(VolumeFaults, AFencedNodeDoesNotReportAReleasedManifestAsDamaged) {
+  using Operation = meta::ControlOperation;
   play({}, [](Scene& s) {
     TestSnapshot& origin = s.snapshot(s.a, s.volume);
-    meta::ControlReply reply;
-    const Barrier barrier(s.b, Barrier::kAfterRead, s.all("snapmap"));
-    const auto clone = begin_on_b(s,
-                                  {.operation = meta::ControlOperation::kCloneVolume,
-                                   .parent = kRootIno,
-                                   .name = "late",
-                                   .snapshot = origin.id},
-                                  reply);
-    barrier.await(s);
-    const auto partition = s.begin([&] { return s.b.partition(30s), 0; });
-    s.ok(s.remove(s.a, origin));
-    s.settle();
-    s.reuse_free_blocks(s.a);
-    barrier.open();
-    s.join(partition);
-    EXPECT_EQ(s.join(clone), kInterrupted);
-    EXPECT_EQ(reply.message.find("damaged"), std::string::npos) << reply.message;
+    const std::string message = message_after_fence(s,
+                                                    {.operation = Operation::kCloneVolume,
+                                                     .parent = kRootIno,
+                                                     .name = "late",
+                                                     .snapshot = origin.id},
+                                                    "clone", [&] { s.ok(s.remove(s.a, origin)); });
+    EXPECT_EQ(message.find("damaged"), std::string::npos) << "clone: " << message;
   });
-}
-
-// Node B is stopped between the two copies of the manifest, and node A releases the first.
-TEST(VolumeFaults, AFencedNodeDoesNotReportItsReleasedSnapshotAsDamaged) {
   play({}, [](Scene& s) {
-    bool written = false;
-    s.b.after_write = [&](const meta::Txn& txn) {
-      if (changes(txn, s.all("snapmap")) && !std::exchange(written, true)) rt::sleep_for(1ms);
-    };
-    meta::ControlReply reply;
-    const auto creation = begin_on_b(s,
-                                     {.operation = meta::ControlOperation::kCreateSnapshot,
-                                      .name = "late",
-                                      .volume = s.volume.id},
-                                     reply);
-    while (!written) rt::sleep_for(100us);
-    s.b.pause(20s);
-    s.settle();
-    EXPECT_EQ(s.join(creation), kInterrupted);
-    s.b.after_write = {};
-    EXPECT_EQ(reply.message.find("damaged"), std::string::npos) << reply.message;
+    const std::string message = message_after_fence(
+        s, {.operation = Operation::kCreateSnapshot, .name = "late", .volume = s.volume.id},
+        "snapmap", [] {});
+    EXPECT_EQ(message.find("damaged"), std::string::npos) << "snapshot: " << message;
   });
 }
 
