@@ -24,16 +24,13 @@ LockRequest request_of(const AdvisoryLock& lock) {
 void LocalLocks::add(Ino ino, const AdvisoryLock& lock, const LockOrigin& origin) {
   File& file = files_[ino];
   LockOrigin& known = origins_.try_emplace({ino, lock.owner}, origin).first->second;
-  // The kernel has reused the owner id of a descriptor whose RELEASE has yet to come. The locks'
-  // pids show that, whereas the takers may still be unidentified.
-  const auto of_other_process = [&lock](const AdvisoryLock& held) {
-    return held.owner == lock.owner && held.pid != lock.pid;
-  };
-  if (origin.handle != 0 && origin.handle != known.handle &&
-      std::ranges::any_of(file.list.held, of_other_process)) {
+  // The kernel has reused the owner id of a descriptor whose RELEASE has yet to come. The pids show
+  // that, whereas the takers may still be unidentified. A lock from before a reload has no pid.
+  if (origin.handle != 0 && known.pid != 0 && origin.handle != known.handle &&
+      origin.pid != known.pid) {
     for (const AdvisoryLock& held : file.list.held)
       if (held.owner == lock.owner) note_released(ino, held);
-    known = {origin.handle, origin.taker, origin.opener, known.since};
+    known = {origin.handle, origin.taker, origin.opener, known.since, origin.pid};
   }
   if (take(file.list, lock)) {  // a downgrade releases the exclusive lock
     AdvisoryLock exclusive = lock;

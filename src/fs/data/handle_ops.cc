@@ -106,6 +106,7 @@ Result<void> HandleOps::setlk(const Caller& caller, Ino ino, Handle handle,
     return renewed;
   }
   origin.since = rt::now();
+  origin.pid = request.pid;
   if (locked) d_.advisory.note_granted(ino, request, origin);
   return locked;
 }

@@ -97,6 +97,7 @@ struct LockOrigin {
   ProcessRef taker;
   ProcessRef opener;  // of the handle: flock(1) locks for the shell that has opened the file
   Time since{};
+  std::int32_t pid = 0;  // the kernel's number for the taker, which needs no lookup
 };
 using LockOrigins = std::map<std::pair<Ino, std::uint64_t>, LockOrigin>;  // by file and owner
 
