@@ -196,7 +196,9 @@ class Faults:
             ", true, false,", self.bed.etcdctl("endpoint", "status", member=member).stdout)])
 
     def quorum(self, pick, node):
+        self.state.run.quorum_until = FOREVER
         self._restart_members(pick, pick.sample(MEMBERS, pick.choice([2, 3])))
+        self.state.run.quorum_until = now()
 
     def compact(self, pick, node):
         self.bed.etcdctl("compact", self.bed.revision())

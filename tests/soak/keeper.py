@@ -41,7 +41,8 @@ class Commander(Worker):
         if done.returncode == 0:
             return done.stdout
         causes = {"may or may not be done|was aborted" + self.interruptions: errno.EINTR,
-                  "cannot read the device": errno.ENXIO,
+                  r"cannot read (block \d+ of )?the device": errno.ENXIO,
+                  "no answer from etcd|a member replies but has no quorum": errno.ENETUNREACH,
                   "space|full": errno.ENOSPC, "limit": errno.EDQUOT, "": errno.EPROTO}
         raise OSError(next(code for pattern, code in causes.items() if re.search(pattern, done.stderr)),
                       f"etcfsctl {args[0]} {args[1]}: {done.stderr.strip()}")

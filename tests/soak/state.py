@@ -47,6 +47,7 @@ class NodeState(ctypes.Structure):
 class RunState(ctypes.Structure):
     _fields_ = [("full_until", ctypes.c_double),  # the device
                 ("quota_until", ctypes.c_double),  # the volume's limit was below its usage
+                ("quorum_until", ctypes.c_double),  # etcd had no quorum
                 ("review", ctypes.c_int),  # the round whose faults have ended, or 0 during a round
                 ("last_round", ctypes.c_bool)]
 

@@ -159,6 +159,8 @@ class Worker:
             return True  # the limit for large writes and page faults in docs/architecture/successor.md
         if error.errno == errno.ENXIO and node.path_until > stamp.time:
             return True  # etcfsctl reads the device itself, and does not repeat a failed request
+        if error.errno == errno.ENETUNREACH and run.quorum_until > stamp.time:
+            return True  # etcfsctl also connects to etcd itself, and gives up after its --timeout
         if not self.state.certain(stamp):
             return True
         if error.errno == errno.EIO and reporter:
