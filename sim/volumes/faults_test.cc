@@ -73,12 +73,7 @@ std::string message_after_fence(Scene& s, const meta::ControlRequest& request, c
       s.b.set_message_faults({.request_delay = 8s, .watches_stall = true});
   };
   meta::ControlReply reply;  // the bed's own requests hide that of a fenced node
-  const auto send = [&](fs::Filesystem& fs) -> Result<void> {
-    ETCFS_TRY(const fs::OpenReply session, fs.opendir(kRootIno));
-    reply = fs.control(session.handle, request);
-    return fs.releasedir(kRootIno, session.handle);
-  };
-  const auto sent = s.begin([&] { return s.b.run("send", send) ? 0 : kInterrupted; });
+  const auto sent = s.begin([&] { return s.b.control(request, reply) ? 0 : kInterrupted; });
   s.await("the write", [&] { return written; });
   meanwhile();
   rt::sleep_for(20s);

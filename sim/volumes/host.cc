@@ -132,6 +132,14 @@ void Host::unmount() {
   crash();
 }
 
+Result<void> Host::control(const meta::ControlRequest& request, meta::ControlReply& reply) {
+  return run("control request", [&](fs::Filesystem& fs) -> Result<void> {
+    ETCFS_TRY(const fs::OpenReply session, fs.opendir(kRootIno));
+    reply = fs.control(session.handle, request);
+    return fs.releasedir(kRootIno, session.handle);
+  });
+}
+
 void Host::crash_for(Nanos downtime) {
   if (!up_) return;
   stay_down_for(downtime);

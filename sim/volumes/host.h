@@ -14,6 +14,10 @@ class FenceAgent;
 namespace etcfs::fs {
 class Filesystem;
 }
+namespace etcfs::meta {
+struct ControlReply;
+struct ControlRequest;
+}  // namespace etcfs::meta
 
 namespace etcfs::sim {
 
@@ -38,6 +42,8 @@ class Host : public SimHost {
   // fenced meanwhile, and ends the scenario if the request hangs.
   Result<void> run(const std::string& what,
                    const std::function<Result<void>(fs::Filesystem&)>& body);
+  // Sends one request of etcfsctl through run(). `reply` is set even if the node was fenced.
+  Result<void> control(const meta::ControlRequest& request, meta::ControlReply& reply);
 
   void stay_down_for(Nanos downtime) { down_until_ = rt::now() + downtime; }
   // These have no effect on a host that is not up.

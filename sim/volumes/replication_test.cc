@@ -16,12 +16,7 @@ namespace {
 
 int send_request(Host& host, const meta::ControlRequest& request) {
   meta::ControlReply reply;
-  const Result<void> done = host.run("replicate", [&](fs::Filesystem& fs) -> Result<void> {
-    ETCFS_TRY(const fs::OpenReply session, fs.opendir(kRootIno));
-    reply = fs.control(session.handle, request);
-    return fs.releasedir(kRootIno, session.handle);
-  });
-  return done ? reply.error : kInterrupted;
+  return host.control(request, reply) ? reply.error : kInterrupted;
 }
 
 // Sends the requests of a receiver one by one, from the scene's volume to a copy beside it.
@@ -273,8 +268,9 @@ TEST(ReplicationProtocol, ARunWaitsForTheRequestOfAKilledReceiver) {
                                   .open = {source.name, 2, /*reverse=*/true}};
       ReplicateRun killed = reversal;
       meta::ControlRequest pending;
-      killed.kills_receiver = [&](const auto& request) {
-        return (pending = request).operation == last;
+      killed.before_request = [&](const auto& request) {
+        pending = request;
+        return request.operation == last ? HookResult::kKilled : HookResult::kContinues;
       };
       EXPECT_FALSE(run_replication(s.cluster(), s.b, s.a, killed));
 
@@ -304,11 +300,12 @@ TEST(ReplicationProtocol, ARunUsesTheCopyThatAKilledReceiverHasJustCreated) {
   play({.device_bytes = 16 * kMiB}, [](Scene& s) {
     const TestCopy& copy = s.new_copy(s.volume);
     ReplicateRun run{.source = s.volume.id, .open = {copy.name, 2}};
-    run.kills_receiver = [&s](meta::ControlRequest request) {
-      if (request.operation != ReplicaLink::Operation::kCreateCopy) return false;
-      request.replica->link += 2;
-      s.ok(send_request(s.a, request));
-      return false;
+    run.before_request = [&s](meta::ControlRequest request) {
+      if (request.operation == ReplicaLink::Operation::kCreateCopy) {
+        request.replica->link += 2;
+        s.ok(send_request(s.a, request));
+      }
+      return HookResult::kContinues;
     };
     EXPECT_TRUE(run_replication(s.cluster(), s.a, s.b, run));
     Contents expected, found;

@@ -130,8 +130,8 @@ class SimStagedFile final : public replica::LockedFile {
 
 class SimMount final : public replica::Mount {
  public:
-  explicit SimMount(Host& host, decltype(ReplicateRun::kills_receiver) kills = {})
-      : host_(host), name_(host.name()), kills_(std::move(kills)) {}
+  explicit SimMount(Host& host, RequestHook before_request = {})
+      : host_(host), name_(host.name()), before_request_(std::move(before_request)) {}
 
   const std::string& mountpoint() const override { return name_; }
   std::string description() const override { return name_; }
@@ -139,13 +139,11 @@ class SimMount final : public replica::Mount {
   Result<void> check_shared_locks() override { return {}; }
 
   meta::ControlReply call(const meta::ControlRequest& request) override {
-    if (kills_ && kills_(request)) return {ECONNRESET, "the receiver was killed"};
+    if (before_request_ && before_request_(request) == HookResult::kKilled)
+      return {ECONNRESET, "the receiver was killed"};
     meta::ControlReply reply;
-    const Result<void> done = host_.run("replicate", [&](fs::Filesystem& fs) -> Result<void> {
-      ETCFS_TRY(const fs::OpenReply session, fs.opendir(kRootIno));
-      reply = fs.control(session.handle, *meta::decode_control_request(meta::encode(request)));
-      return fs.releasedir(kRootIno, session.handle);
-    });
+    const Result<void> done =
+        host_.control(*meta::decode_control_request(meta::encode(request)), reply);
     return done ? reply : meta::ControlReply{ECONNRESET, "the daemon has ended"};
   }
 
@@ -186,7 +184,7 @@ class SimMount final : public replica::Mount {
 
   Host& host_;
   const std::string name_;
-  const decltype(ReplicateRun::kills_receiver) kills_;
+  const RequestHook before_request_;
   std::optional<VolumeId> locked_;
 };
 
@@ -194,7 +192,7 @@ void receive_on(Host& host, SimPipe::Link& link, const ReplicateRun& run) {
   SimPipe pipe(link, 1);
   replica::Channel channel(pipe, "the source");
   const auto locate = [&](const std::string& path) -> Result<replica::Place> {
-    return replica::Place{std::make_shared<SimMount>(host, run.kills_receiver), kRootIno, path};
+    return replica::Place{std::make_shared<SimMount>(host, run.before_request), kRootIno, path};
   };
   const Result<replica::Frame> first = channel.read();
   const Result<void> done =
