@@ -510,7 +510,7 @@ VOLUME_MUTATIONS = [
     ("rollback: the kept snapshot stays temporary", REPLACER,
      "      if (kept) txn.step().erase(keys_.job(JobKind::kTemporary, kept->id));\n", "", "RepeatedOnesKeep"),
     ("rollback: an edit ignores the lock", EDITOR,
-     " unchanged(lock, {}),", "", "AResizeWaitsAndReaches"),
+     "unchanged(keys_.job(JobKind::kChange, found.id), {}),", "", "AResizeWaitsAndReaches"),
     ("rollback: a failed one leaves the volume closed", EDITOR,
      "if (volume && volume->record.read_only != job.record.read_only)", "if (false)", "ItsNodeDiesAtEachWrite"),
     ("rollback: the old state is deleted before the replies", "src/fs/volumes/volume_remover.cc",

@@ -188,6 +188,7 @@ Result<meta::VolumeInfo> Receiver::find_or_create(const Place& place) {
   request.replica = {.link = rt::Runtime::current().random() | 1};
   const Result<meta::ControlReply> reply = site_->call(request);
   if (reply) return reply->volumes.at(0);
+  if (reply.error() != Reason::kExists) return reply.failure();
   ETCFS_TRY(const auto made, find(place));  // by the request of a killed receiver
   return made ? Result<meta::VolumeInfo>(*made) : reply.failure();
 }

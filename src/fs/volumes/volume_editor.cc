@@ -15,8 +15,7 @@ void set_access(meta::Job& job, const VolumeEditor::Edited& volume, VolumeEditor
 
 }  // namespace
 
-Result<VolumeEditor::Edited> VolumeEditor::read(VolumeId& lineage, Task& task,
-                                                meta::Txn& txn) const {
+Result<VolumeEditor::Edited> VolumeEditor::await_unlocked(VolumeId& lineage, Task& task) const {
   for (;;) {
     ETCFS_TRY(const VolumeId id, d_.catalog.current_number(lineage));
     auto stored = d_.catalog.volume(id);
@@ -27,16 +26,20 @@ Result<VolumeEditor::Edited> VolumeEditor::read(VolumeId& lineage, Task& task,
       if (successor != id) continue;
       return stored ? Reason::kNotFound : stored.error();
     }
-    const std::string lock = keys_.job(JobKind::kChange, id);
-    ETCFS_TRY(const auto locked, d_.catalog.get(lock));
-    if (!locked) {
-      txn.compares = {unchanged(keys_.volume(id), stored->modified), unchanged(lock, {}),
-                      unchanged(keys_.job(JobKind::kReclaim, id), {})};
-      return Edited{id, std::move(stored->record)};
-    }
+    ETCFS_TRY(const auto locked, d_.catalog.get(keys_.job(JobKind::kChange, id)));
+    if (!locked) return Edited{id, std::move(stored->record), stored->modified};
     ETCFS_CHECK(task.wait_for("another command on the volume"));
     rt::sleep_for(kLockedRecordPause);
   }
+}
+
+Result<VolumeEditor::Edited> VolumeEditor::read(VolumeId& lineage, Task& task,
+                                                meta::Txn& txn) const {
+  ETCFS_TRY(Edited found, await_unlocked(lineage, task));
+  txn.compares = {unchanged(keys_.volume(found.id), found.at),
+                  unchanged(keys_.job(JobKind::kChange, found.id), {}),
+                  unchanged(keys_.job(JobKind::kReclaim, found.id), {})};
+  return found;
 }
 
 Result<VolumeEditor::Edited> VolumeEditor::edit(VolumeId volume, Task& task,
@@ -54,8 +57,7 @@ Result<VolumeEditor::Edited> VolumeEditor::edit(VolumeId volume, Task& task,
 }
 
 Result<void> VolumeEditor::await_idle(VolumeId volume, Task& task) const {
-  meta::Txn unused;
-  ETCFS_TRY(const Edited unlocked, read(volume, task, unused));
+  ETCFS_TRY(const Edited unlocked, await_unlocked(volume, task));
   return await_snapshot(unlocked.id, task);
 }
 

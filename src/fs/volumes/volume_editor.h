@@ -64,8 +64,9 @@ class VolumeEditor {
   Result<void> finish(const StoredJob& job, Task& task) const;
 
  private:
-  // The record while it is not locked, and the compares that keep both true. `lineage` may be a
-  // number at first.
+  // The record while it is not locked. `lineage` may be a number at first.
+  Result<Edited> await_unlocked(VolumeId& lineage, Task& task) const;
+  // The same, with the compares that keep the record unchanged and unlocked.
   Result<Edited> read(VolumeId& lineage, Task& task, meta::Txn& txn) const;
   Result<Lock> put_lock(VolumeId volume, Task& task, const Edit& edit, Nodes nodes,
                         bool guards_opens) const;
