@@ -84,6 +84,34 @@ TEST(Rejoin, AReleasedLockCoversAProcessWithAReusedOwnerId) {
   });
 }
 
+TEST(Rejoin, AReusedOwnerIdIsStillRecognizedAfterARejoin) {
+  with_pair([](Pair& p) {
+    p.add_files({"second", "unrelated"});
+    const Pid first = p.fork(), second = p.fork(), unrelated = p.fork();
+    const LockRequest free{.type = LockRequest::Type::kWrite, .end = 0, .owner = 1};
+    const LockRequest taken{.type = LockRequest::Type::kWrite, .start = 1, .owner = 2};
+    const File closed = p.lock_as(first, "d/lock", free);
+    const File in_the_way = p.lock_as(p.fork(), "d/lock", taken);
+    const File reused = p.open_as(second, "d/lock");
+    p.a.as_process(second, [&] { EXPECT_EQ(p.a.lock(reused, kExclusive), EAGAIN); });
+    EXPECT_EQ(p.a.try_close(in_the_way, taken.owner), 0);
+    p.cut();
+    p.heal();
+    for (const char* path : {"e/second", "e/unrelated"}) p.a.put(path, "old");
+    p.as(second, [&] { return p.a.lock(reused, free); });
+    p.a.close(closed);
+    EXPECT_EQ(p.a.syncfs(), 0);
+    p.cut();
+    p.write_as(second, "e/second");
+    p.a.close(reused);
+    p.write_as(unrelated, "e/unrelated");
+    p.lock_on_b(kExclusive);
+    p.heal();
+    p.a.await_rejoin(2);
+    EXPECT_EQ(p.written_files(), NameList{"unrelated"});
+  });
+}
+
 TEST(Rejoin, EachReleasedRangeHasItsOwnProof) {
   with_pair([](Pair& p) {
     p.add_files({"1", "2"});

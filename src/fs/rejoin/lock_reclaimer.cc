@@ -26,7 +26,10 @@ void LockReclaimer::claim_held(const EndedEpoch& ended) {
       LockOrigin& origin = files_[locked.ino].claim.origins[owner.id];
       const auto known = ended.lock_origins.find({locked.ino, owner.id});
       if (known != ended.lock_origins.end()) origin = known->second;
-      origin.handle = locked.handle;  // a restarted process knows nothing else
+      // The origin keeps its descriptor, by which LocalLocks recognizes a reused owner id. That may
+      // be closed, and a restarted process knows nothing but the descriptors.
+      const OpenFile* own = d_.opens.file(origin.handle);
+      if (!own || !own->lock_owners.contains(owner.id)) origin.handle = locked.handle;
     }
   for (const auto& [ino, lock] : ended.legacy.locks)
     if (files_.contains(ino) && files_.at(ino).claim.origins.contains(lock.owner))
