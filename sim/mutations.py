@@ -1153,7 +1153,13 @@ add_directed([
 add_directed([
     ("close: a reused owner keeps its origin", "src/fs/advisory/local_locks.cc", "origin.handle != 0 &&", "false &&",
      "AReleasedLockCoversAProcess"),
+    ("close: a rejoin hides a reused owner", RECLAIM, "if (!own || !own->lock_owners.contains(owner.id))", "",
+     "AReusedOwnerIdIsStill"),
 ], "scenario_test Rejoin")
+add_directed([
+    ("soft: a timeout unlocks a held range", "src/fs/data/handle_ops.cc",
+     "if (d_.advisory.overlaps_own_lock(ino, request)) continue;", "", "ALockRequestThatChanges"),
+], "scenario_test SoftMount")
 
 TIMEOUT_S = 600
 INCONCLUSIVE = 3  # exit status of etcfs_sim

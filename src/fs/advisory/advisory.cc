@@ -51,6 +51,13 @@ void Advisory::note_granted(Ino ino, const LockRequest& request, const LockOrigi
   if (const LockFile* file = files_.find(ino)) local_mode_.store_witness_soon(*file);
 }
 
+bool Advisory::overlaps_own_lock(Ino ino, const LockRequest& request) const {
+  const AdvisoryLock lock = node_.lock_of(request);
+  return std::ranges::any_of(local_.held(ino), [&](const AdvisoryLock& held) {
+    return same_owner(held, lock) && overlap(held, lock);
+  });
+}
+
 // After a fence the process no longer counts as a holder, although its call has yet to be repeated.
 Result<void> Advisory::unlock(Ino ino, const LockRequest& request) {
   const AdvisoryLock lock = node_.lock_of(request);

@@ -38,6 +38,8 @@ class Advisory {
   Result<void> lock(const Caller& caller, Ino ino, const LockRequest& request, bool wait);
   // The process gets the reply now.
   void note_granted(Ino ino, const LockRequest& request, const LockOrigin& origin);
+  // Whether its owner has been told that it holds a part of the range. Does not block.
+  bool overlaps_own_lock(Ino ino, const LockRequest& request) const;
   Result<void> unlock(Ino ino, const LockRequest& request);
   Result<LockRequest> find(Ino ino, const LockRequest& request);  // type kUnlock: free
   // All that the owner has of a kind. Asks nobody unless there is something.

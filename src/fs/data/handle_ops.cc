@@ -101,14 +101,23 @@ Result<void> HandleOps::setlk(const Caller& caller, Ino ino, Handle handle,
   const Result<void> locked = locks_.lock(caller, ino, handle, request, wait);
   if (locked) await_size(ino, handle);
   // Without a lease, neither a grant nor a conflict is certain.
-  if (const Result<void> renewed = d_.lease.wait(); !renewed) {
-    if (locked && renewed.error() == Reason::kTimeout) (void)d_.advisory.unlock(ino, request);
-    return renewed;
-  }
+  ETCFS_CHECK(locked ? await_lease_for_grant(ino, request) : d_.lease.wait());
   origin.since = rt::now();
   origin.pid = request.pid;
   if (locked) d_.advisory.note_granted(ino, request, origin);
   return locked;
+}
+
+// A failed request must leave the owner's locks as they were. A grant that has replaced one of them
+// cannot be undone, so it does not time out.
+Result<void> HandleOps::await_lease_for_grant(Ino ino, const LockRequest& request) {
+  for (;;) {
+    const Result<void> renewed = d_.lease.wait();
+    if (renewed || renewed.error() != Reason::kTimeout) return renewed;
+    if (d_.advisory.overlaps_own_lock(ino, request)) continue;
+    (void)d_.advisory.unlock(ino, request);
+    return renewed;
+  }
 }
 
 // Blocks for a new process, which may exit as soon as it has its reply.

@@ -42,6 +42,7 @@ class HandleOps {
  private:
   Result<OpenReply> open_here(const Caller& caller, Ino ino, int open_flags,
                               std::optional<std::uint64_t> size_at_arrival);
+  Result<void> await_lease_for_grant(Ino ino, const LockRequest& request);
   LockOrigin identify_locker(Handle handle);
   void await_size(Ino ino, Handle handle);
   void refresh_size(Ino ino);
