@@ -270,6 +270,8 @@ class Replication(TwoSites):
         self.assertEqual("source", self.link(volume)["role"])
         self.ctl("hold", "release", volume, "audit")
         sent = self.replicate(copy, volume, "--reverse")
+        self.assertRegex(self.ctl("volume", "show", volume).stdout,
+                         r"(?s)access +read-only replica\n.*\nreplica +keeps 2")
         self.assertEqual((4096, 4), (sent["data_bytes"], sent["changed_inodes"]))
         self.assertEqual(everything(copy), self.assert_copy(copy, volume))
         self.assertEqual(sorted([sent["kept_snapshot"], sent["snapshot"]]), self.snapshots(volume))
@@ -279,6 +281,8 @@ class Replication(TwoSites):
 
         # After the way back and a rehearsal, each side has one origin at most.
         self.ctl("volume", "promote", volume)
+        self.assertRegex(self.ctl("volume", "replicate", volume, copy, "--reverse", "--discard", "--dry-run").stdout,
+                         rf"would remove the received snapshot replica-\S+ of {re.escape(str(volume))}\n")
         self.assertEqual(0, self.replicate(volume, copy, "--reverse", "--discard")["data_bytes"])
         self.ctl("volume", "promote", copy)
         (copy / "rehearsal").touch()

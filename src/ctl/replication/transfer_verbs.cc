@@ -176,7 +176,8 @@ class ReplicateCommand {
     for (const std::string& name : sent.removed)
       out << removed << " the replica's snapshot " << escape_controls(name) << '\n';
     for (const std::string& name : sent.removed_here)
-      out << removed << " the received snapshot " << escape_controls(name) << '\n';
+      out << fmt::format("{} the received snapshot {} of {}\n", removed, escape_controls(name),
+                         escape_controls(path_));
   }
 
   const ReplicateOptions& options_;

@@ -191,7 +191,7 @@ std::string details_as_text(const VolumeDetails& details) {
   line("volume", details.path.empty() ? record.name : details.path);
   line("created", utc({.sec = record.created}));
   const char* const access = record.read_only ? "read-only" : "writable";
-  line("access", record.replica.copy_of != 0 ? "read-only copy" : access);
+  line("access", record.replica.copy_of != 0 ? "read-only replica" : access);
   line("size",
        size_text(volume.usage.blocks) + of(record.limit.blocks, size_text(record.limit.blocks)));
   line("inodes", std::to_string(volume.usage.inodes) +
@@ -203,7 +203,7 @@ std::string details_as_text(const VolumeDetails& details) {
   line("origin", details.origin);
   line("holds", fmt::format("{}", fmt::join(record.holds, ", ")));
   line("schedule", schedule_text(record.schedule));
-  if (record.replica.copy_of != 0) line("copy", copy_settings_text(record.copy));
+  if (record.replica.copy_of != 0) line("replica", copy_settings_text(record.copy));
   line("snapshots", details.snapshots.empty()
                         ? ""
                         : fmt::format("{}; the newest is {}", details.snapshots.size(),
