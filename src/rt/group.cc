@@ -64,10 +64,8 @@ void Group::freeze(Time until) {
 void Group::kill() {
   Runtime::Impl& rt = runtime_.impl();
   std::vector<Group*> groups{this};
-  for (std::size_t i = 0; i < groups.size(); i++) {
-    const auto& children = groups[i]->impl().children;
-    groups.insert(groups.end(), children.begin(), children.end());
-  }
+  for (std::size_t i = 0; i < groups.size(); i++)
+    for (Group* child : groups[i]->impl().children) groups.push_back(child);
   std::vector<Fiber*> fibers;
   for (Group* group : groups) {
     group->impl().killed = true;
