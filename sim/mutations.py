@@ -1153,6 +1153,8 @@ add_directed([
 add_directed([
     ("close: a reused owner keeps its origin", "src/fs/advisory/local_locks.cc", "origin.handle != 0 &&", "false &&",
      "AReleasedLockCoversAProcess"),
+    ("close: a reused owner keeps its handle", "src/fs/advisory/local_locks.cc", "if (other_handle) known",
+     "if (false) known", "AReleasedLockCoversTheReceiver"),
     ("close: a rejoin hides a reused owner", RECLAIM, "if (!own || !own->lock_owners.contains(owner.id))", "",
      "AReusedOwnerIdIsStill"),
 ], "scenario_test Rejoin")

@@ -84,6 +84,26 @@ TEST(Rejoin, AReleasedLockCoversAProcessWithAReusedOwnerId) {
   });
 }
 
+TEST(Rejoin, AReleasedLockCoversTheReceiverOfADescriptorWithAReusedOwnerId) {
+  with_pair([](Pair& p) {
+    p.add_files({"receiver", "unrelated"});
+    const Pid taker = p.fork(), receiver = p.fork(), unrelated = p.fork();
+    const File closed = p.open_as(taker, "d/lock"), reused = p.open_as(taker, "d/lock");
+    const LockRequest ofd{.type = LockRequest::Type::kWrite,
+                          .owner = SimProcesses::ofd_owner(reused.handle)};
+    p.cut();
+    for (const File& file : {closed, reused}) p.as(taker, [&] { return p.a.lock(file, ofd); });
+    p.a.close(closed);
+    p.a.processes().pass_descriptor(receiver, reused.handle);
+    p.write_as(receiver, "e/receiver");
+    p.as(taker, [&] { return p.a.lock(reused, {.owner = ofd.owner}); });
+    p.write_as(unrelated, "e/unrelated");
+    p.lock_on_b(kExclusive);
+    p.heal();
+    EXPECT_EQ(p.written_files(), NameList{"unrelated"});
+  });
+}
+
 TEST(Rejoin, AReusedOwnerIdIsStillRecognizedAfterARejoin) {
   with_pair([](Pair& p) {
     p.add_files({"second", "unrelated"});

@@ -26,12 +26,14 @@ void LocalLocks::add(Ino ino, const AdvisoryLock& lock, const LockOrigin& origin
   LockOrigin& known = origins_.try_emplace({ino, lock.owner}, origin).first->second;
   // The kernel has reused the owner id of a descriptor whose RELEASE has yet to come. The pids show
   // that, whereas the takers may still be unidentified. A lock from before a reload has no pid.
-  if (origin.handle != 0 && known.pid != 0 && origin.handle != known.handle &&
-      origin.pid != known.pid) {
+  const bool other_handle = origin.handle != 0 && known.pid != 0 && origin.handle != known.handle;
+  if (other_handle && origin.pid != known.pid) {
     for (const AdvisoryLock& held : file.list.held)
       if (held.owner == lock.owner) note_released(ino, held);
     known = {origin.handle, origin.taker, origin.opener, known.since, origin.pid};
   }
+  // Within one process, a reused id looks like a POSIX lock through a second descriptor.
+  if (other_handle) known.handle = origin.handle;
   if (take(file.list, lock)) {  // a downgrade releases the exclusive lock
     AdvisoryLock exclusive = lock;
     exclusive.exclusive = true;

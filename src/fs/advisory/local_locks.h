@@ -30,7 +30,7 @@ class LocalLocks {
   explicit LocalLocks(MemoryFile* memory) : memory_(memory) {}  // may be null
 
   // An owner keeps its first origin for as long as it has a lock on the file, or until another
-  // process uses its id through another handle.
+  // process uses its id through another handle. The origin has the handle of the latest lock.
   void add(Ino ino, const AdvisoryLock& lock, const LockOrigin& origin = {});
   void remove(Ino ino, const AdvisoryLock& range);
   // A flock that changes its mode is released first, even if the new mode is refused.
