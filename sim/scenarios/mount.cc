@@ -5,6 +5,7 @@
 #include "base/memory_file.h"
 #include "daemon/node.h"
 #include "fs/lifecycle/request_context.h"
+#include "sim/host/control.h"
 #include "sim/host/sim_host.h"
 #include "sim/host/tuning.h"
 #include "sim/scenarios/cluster.h"
@@ -397,11 +398,7 @@ int Mount::syncfs() {
 
 meta::ControlReply Mount::try_control(const meta::ControlRequest& request) {
   meta::ControlReply reply;
-  must("control request", [&]() -> Status {
-    ETCFS_TRY(const fs::OpenReply session, fs().opendir(kRootIno));
-    reply = fs().control(session.handle, request);
-    return fs().releasedir(kRootIno, session.handle);
-  });
+  must("control request", [&] { return send_control(fs(), request, reply); });
   return reply;
 }
 

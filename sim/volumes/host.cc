@@ -7,6 +7,7 @@
 #include "base/log.h"
 #include "daemon/node.h"
 #include "fs/lifecycle/request_context.h"
+#include "sim/host/control.h"
 #include "sim/scenarios/cluster.h"
 
 namespace etcfs::sim {
@@ -133,11 +134,8 @@ void Host::unmount() {
 }
 
 Result<void> Host::control(const meta::ControlRequest& request, meta::ControlReply& reply) {
-  return run("control request", [&](fs::Filesystem& fs) -> Result<void> {
-    ETCFS_TRY(const fs::OpenReply session, fs.opendir(kRootIno));
-    reply = fs.control(session.handle, request);
-    return fs.releasedir(kRootIno, session.handle);
-  });
+  return run("control request",
+             [&](fs::Filesystem& fs) { return send_control(fs, request, reply); });
 }
 
 void Host::crash_for(Nanos downtime) {

@@ -29,7 +29,7 @@ class ReplicaLink {
         .operation = Operation::kCreateCopy, .parent = kRootIno, .name = "copy"};
     request.replica = {.link = kLink};
     copy_ = s.query(s.a, request).volumes.at(0).id;
-    s.ok(receive(s.a, stage()));
+    s.ok(send_request(s.a, stage()));
   }
   ~ReplicaLink() {
     for (const auto& held : s_.query(s_.b, {.operation = Operation::kDescribeReplicas}).snapshots)
@@ -69,11 +69,8 @@ class ReplicaLink {
     run(host, [](fs::Filesystem& fs) { return fs.unlink({}, kRootIno, "staged"); });
   }
 
-  int receive(Host& host, const meta::ControlRequest& request) {
-    return send_request(host, request);
-  }
   int promote(Host& host) {
-    return receive(host, {.operation = Operation::kPromoteCopy, .volume = copy_});
+    return send_request(host, {.operation = Operation::kPromoteCopy, .volume = copy_});
   }
   void drop(Host& host, SnapshotId id) {
     s_.query(
@@ -399,7 +396,7 @@ TEST(Replication, ANodeThatHasNotHeardOfASwitchShowsIt) {
     const Contents before = link.staged;
     const meta::ControlRequest request = link.stage();
     const Barrier last_write(s.a, Barrier::kBeforeWrite, s.all("snapname"));
-    const auto transfer = s.begin([&] { return link.receive(s.a, request); });
+    const auto transfer = s.begin([&] { return send_request(s.a, request); });
     last_write.await(s);
     rt::sleep_for(100ms);
     EXPECT_EQ(link.shown(s.b), before);
@@ -411,7 +408,7 @@ TEST(Replication, ANodeThatHasNotHeardOfASwitchShowsIt) {
     news.open();
     s.settle();
     EXPECT_EQ(link.shown(s.b), link.staged);
-    s.ok(link.receive(s.a, link.stage()));
+    s.ok(send_request(s.a, link.stage()));
     EXPECT_EQ(link.shown(s.b), link.staged);
   });
 }
@@ -421,10 +418,10 @@ TEST(Replication, ACrashAtEachStepLeavesTheOldOrTheNewFiles) {
     play_replica([kind](Scene& s, ReplicaLink& link) {
       const Contents before = link.staged;
       const meta::ControlRequest request = link.stage();
-      EXPECT_EQ(s.interrupt(s.a, s.all(kind), [&] { return link.receive(s.a, request); }),
+      EXPECT_EQ(s.interrupt(s.a, s.all(kind), [&] { return send_request(s.a, request); }),
                 kInterrupted);
       s.settle();
-      if (link.shown(s.b) == before) s.ok(link.receive(s.b, request));
+      if (link.shown(s.b) == before) s.ok(send_request(s.b, request));
       EXPECT_EQ(link.shown(s.a), link.staged) << kind;
     });
 }
@@ -433,7 +430,7 @@ TEST(Replication, TheBaseAndTheStreamAreDeletedDuringTheSwitch) {
   play_replica([](Scene& s, ReplicaLink& link) {
     const meta::ControlRequest request = link.stage();
     const Barrier barrier(s.a, Barrier::kBeforeWrite, s.all("pin"));
-    const auto transfer = s.begin([&] { return link.receive(s.a, request); });
+    const auto transfer = s.begin([&] { return send_request(s.a, request); });
     barrier.await(s);
     link.drop(s.b, request.snapshot);
     link.unstage(s.b);
@@ -445,7 +442,7 @@ TEST(Replication, TheBaseAndTheStreamAreDeletedDuringTheSwitch) {
     s.reuse_free_blocks(s.b);
     EXPECT_EQ(link.shown(s.b), link.staged);
     const meta::ControlRequest next = link.stage();
-    s.ok(link.receive(s.b, next));
+    s.ok(send_request(s.b, next));
   });
 }
 
@@ -453,7 +450,7 @@ TEST(Replication, AnAbortedSwitchDoesNotReportItsFreedStreamAsDamaged) {
   play_replica([](Scene& s, ReplicaLink& link) {
     const meta::ControlRequest request = link.stage();
     const Barrier barrier(s.a, Barrier::kAfterRead, s.all("snapmap"));
-    const auto transfer = s.begin([&] { return link.receive(s.a, request); });
+    const auto transfer = s.begin([&] { return send_request(s.a, request); });
     barrier.await(s);
     s.abort_creation();
     link.unstage(s.b);
@@ -469,7 +466,7 @@ TEST(Replication, ARemovedBaseIsRefused) {
     meta::ControlRequest request = link.stage();
     const Barrier release(s.b, Barrier::kAfterRead, s.all("clone"));
     link.drop(s.b, std::exchange(request.newest, {}));
-    EXPECT_EQ(link.receive(s.a, request), ENOENT);
+    EXPECT_EQ(send_request(s.a, request), ENOENT);
     release.open();
   });
 }
@@ -477,12 +474,12 @@ TEST(Replication, ARemovedBaseIsRefused) {
 TEST(Replication, ALateRequestDoesNotTurnTheCopyBack) {
   play_replica([](Scene& s, ReplicaLink& link) {
     meta::ControlRequest request = link.stage();
-    s.ok(link.receive(s.a, request));
+    s.ok(send_request(s.a, request));
     request.name = "replica-late";
-    EXPECT_EQ(link.receive(s.b, request), EBUSY);
+    EXPECT_EQ(send_request(s.b, request), EBUSY);
     request = link.stage();
     --request.replica->id;  // its stream has been replaced
-    EXPECT_EQ(link.receive(s.b, request), EBUSY);
+    EXPECT_EQ(send_request(s.b, request), EBUSY);
   });
 }
 
@@ -490,7 +487,7 @@ TEST(Replication, APromotionTakesASwitchThatHasBegun) {
   play_replica([](Scene& s, ReplicaLink& link) {
     const meta::ControlRequest request = link.stage();
     const Barrier barrier(s.a, Barrier::kBeforeWrite, s.all("snapname"));
-    const auto transfer = s.begin([&] { return link.receive(s.a, request); });
+    const auto transfer = s.begin([&] { return send_request(s.a, request); });
     barrier.await(s);
     const auto promotion = s.begin([&] { return link.promote(s.b); });
     rt::sleep_for(1s);
@@ -508,10 +505,10 @@ TEST(Replication, NoSwitchFollowsTheStartOfAPromotion) {
     const Barrier barrier(s.b, Barrier::kBeforeWrite, s.all("clone"));
     const auto promotion = s.begin([&] { return link.promote(s.b); });
     barrier.await(s);
-    EXPECT_EQ(link.receive(s.a, request), EBUSY);
+    EXPECT_EQ(send_request(s.a, request), EBUSY);
     barrier.open();
     s.ok(s.join(promotion));
-    EXPECT_EQ(link.receive(s.a, request), EBUSY);
+    EXPECT_EQ(send_request(s.a, request), EBUSY);
     EXPECT_EQ(link.shown(s.a), before);
   });
 }
