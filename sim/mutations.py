@@ -1159,6 +1159,12 @@ add_directed([
      "AReusedOwnerIdIsStill"),
 ], "scenario_test Rejoin")
 add_directed([
+    ("sharing: a link pairs no families", "src/fs/routing/router.cc", "operation.linked != Ino{} ?", "false ?",
+     "AMaildirMovesOnce"),
+    ("sharing: a sync is a pause of the partner", "src/cluster/sharing/sharing.cc", "if (sync && partner)",
+     "if (false && partner)", "AMaildirMovesOnce"),
+], "scenario_test Handoff")
+add_directed([
     ("soft: a timeout unlocks a held range", "src/fs/data/handle_ops.cc",
      "if (d_.advisory.overlaps_own_lock(ino, request)) continue;", "", "ALockRequestThatChanges"),
 ], "scenario_test SoftMount")

@@ -157,6 +157,42 @@ TEST(Handoff, HotFilesMoveWithTheirDirectory) {
   });
 }
 
+void deliver_mail(Mount& mount, const std::string& name, bool by_link) {
+  const File file = mount.open("tmp/" + name, O_CREAT | O_WRONLY);
+  EXPECT_EQ(mount.write(file, 0, "text"), 0);
+  EXPECT_EQ(mount.fsync(file), 0);
+  mount.close(file);
+  if (by_link) {
+    EXPECT_EQ(mount.link("tmp/" + name, "new/" + name), 0);
+    EXPECT_EQ(mount.unlink("tmp/" + name), 0);
+  } else {
+    EXPECT_EQ(mount.rename("tmp/" + name, "new/" + name), 0);
+  }
+}
+
+TEST(Handoff, AMaildirMovesOnceForSeveralSyncedDeliveries) {
+  for (const bool by_link : {false, true})
+    scenario(with_handoffs(), [by_link](Cluster& cluster) {
+      constexpr std::size_t kMessages = 200;
+      Mount &sender = cluster.mount("a"), &reader = cluster.mount("b");
+      for (const char* name : {"tmp", "new", "cur"}) ASSERT_EQ(sender.mkdir(name), 0);
+      for (Mount* node : {&sender, &reader})  // a sync takes longer than a pause
+        node->kv().set_options({.latency_min = 2ms, .latency_max = 2ms});
+      const CommitCounter requests(cluster, "want");
+      sender.spawn([&] {
+        for (std::size_t i = 0; i < kMessages; ++i)
+          deliver_mail(sender, std::to_string(i), by_link);
+      });
+      for (std::size_t read = 0; read < kMessages; rt::sleep_for(20ms))
+        for (const std::string& name : reader.list("new")) {
+          ASSERT_EQ(reader.rename("new/" + name, "cur/" + name), 0);
+          EXPECT_EQ(reader.get("cur/" + name), "text");
+          ++read;
+        }
+      EXPECT_LT(requests.count(), kMessages * 3 / 4) << (by_link ? "link" : "rename");
+    });
+}
+
 // Each case breaks the chain of grants, or changes more than the history holds.
 TEST(Handoff, LargeDirectoryIsCurrentWhateverHappenedToItsHistory) {
   for (const std::string_view event : {"nothing", "unmount", "crash", "long turn", "many turns"}) {

@@ -106,7 +106,7 @@ struct FamilyHistory {
   FileModes requested_files;
   unsigned distinct_requests = 0;
 
-  // A rename has used both families, so they share their usage for a while.
+  // A rename or link has used both families, so they share their usage for a while.
   Family partner;
   Time partner_until{};
   Family partner_at(Time now) const { return now < partner_until ? partner : Family{}; }

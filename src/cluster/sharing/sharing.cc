@@ -34,7 +34,7 @@ void Sharing::Operation::end() {
       h->begin_operation(sharing_.tuning_, use_, std::max(begin_, h->counted_until));
     h->usage.paired += histories.at(1 - i) != nullptr;
     h->end_operation(sharing_.tuning_, use_, rt::now());
-    if (!renames_ || !histories.at(1 - i)) continue;
+    if (!pairs_ || !histories.at(1 - i)) continue;
     h->partner = families_.at(1 - i);
     h->partner_until = rt::now() + sharing_.tuning_.recent;
   }
@@ -46,6 +46,15 @@ void Sharing::note_wait(Family family, Time begin) {
   history->note_wait(begin, rt::now());
   if (FamilyHistory* partner = find_directory(history->partner_at(rt::now())))
     partner->note_wait(begin, rt::now());
+}
+
+// The partner would take a long sync for a pause, and give its lock up after each change.
+void Sharing::note_interlude(Family family, bool sync, Time begin) {
+  FamilyHistory* history = find(family);
+  if (!history) return;
+  history->note_interlude(tuning_, sync, begin, rt::now());
+  FamilyHistory* partner = find_directory(history->partner_at(rt::now()));
+  if (sync && partner) partner->note_interlude(tuning_, sync, begin, rt::now());
 }
 
 void Sharing::note_foreign_lookup(Ino file) {

@@ -19,11 +19,11 @@ class Sharing {
   const SharingTuning& tuning() const { return tuning_; }
   const SharingPolicy& policy() const { return policy_; }
 
-  // Covers an operation. `other` is the second directory of a rename, or Family{}.
+  // Covers an operation. `other` is the second family of a rename or link, or Family{}.
   class Operation {
    public:
     Operation(Sharing& sharing, Family family, Family other, Use use)
-        : sharing_(sharing), families_{family, other}, use_(use), renames_(other != Family{}) {
+        : sharing_(sharing), families_{family, other}, use_(use), pairs_(other != Family{}) {
       if (!sharing.families_.empty()) begin();
     }
     ~Operation() {
@@ -38,7 +38,7 @@ class Sharing {
     Sharing& sharing_;
     std::array<Family, 2> families_;
     const Use use_;
-    const bool renames_;
+    const bool pairs_;
     const Time begin_ = rt::now();
     std::array<bool, 2> begun_{};  // the history may start during the operation
   };
@@ -61,9 +61,7 @@ class Sharing {
 
   // Events, which count only in a family that has a history.
   void note_wait(Family family, Time begin);
-  void note_interlude(Family family, bool sync, Time begin) {
-    if (FamilyHistory* h = find(family)) h->note_interlude(tuning_, sync, begin, rt::now());
-  }
+  void note_interlude(Family family, bool sync, Time begin);
   void begin_switch(Family family, bool to_served) {  // this one starts a history
     note_shared(family).begin_switch(tuning_, to_served, rt::now());
   }

@@ -11,6 +11,8 @@ Router::Operation Router::of_change(const NameChange& change) {
   if (change.whiteout || change.place.name.empty()) return {parent, Use::kLock};
   if (change.what == What::kRmdir) return {parent, Use::kRmdir};
   if (change.what == What::kMake && S_ISDIR(change.inode.mode)) return {parent, Use::kMkdir};
+  if (change.what == What::kLink && change.file.family() != parent.family())
+    return {.ino = parent, .use = Use::kChange, .linked = change.file};
   return {parent, Use::kChange, change.target.parent != parent ? change.target.parent : Ino{}};
 }
 
@@ -44,7 +46,8 @@ cluster::Sharing::Operation Router::record(Operation& operation) {
     for (const Ino ino : {operation.ino, operation.other})
       d_.services.note_own_access(ino, exclusive);
   }
-  return {d_.sharing, operation.ino.family(), operation.other.family(), operation.use};
+  const Ino second = operation.linked != Ino{} ? operation.linked : operation.other;
+  return {d_.sharing, operation.ino.family(), second.family(), operation.use};
 }
 
 void Router::note_wait(const Operation& operation, Time begin) {

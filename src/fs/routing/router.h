@@ -33,6 +33,7 @@ class Router {
     Use use = Use::kRead;
     Ino other{};  // the target directory of a rename
     bool appends = false;
+    Ino linked{};  // the file of a link, if it belongs to another family
   };
   static Operation of_change(const NameChange& change);
   static Operation of_open(Ino ino, int open_flags);
