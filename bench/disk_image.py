@@ -57,9 +57,11 @@ def measure(files: list[pathlib.Path], daemon: int, options: list[str], runs: in
 
 def reader_p99_ms(file: pathlib.Path, flood: list[str], seconds: int) -> float:
     """Of a guest that reads at depth 1, while another one floods its own image."""
-    timed = ["--ioengine=libaio", "--direct=1", "--time_based", f"--runtime={seconds}"]
-    jobs = fio_jobs(file, *timed, "--rw=randread", "--bs=4k", "--name=flood", f"--filename={file}.other",
-                    f"--size={FILE_SIZE}", "--thread", *timed, "--rw=randwrite", *flood)
+    timed = ["--ioengine=libaio", "--direct=1", "--time_based"]
+    # A few milliseconds without the flood would supply most of the reads.
+    jobs = fio_jobs(file, *timed, "--startdelay=500ms", f"--runtime={seconds}", "--rw=randread", "--bs=4k",
+                    "--name=flood", f"--filename={file}.other", f"--size={FILE_SIZE}", "--thread", *timed,
+                    f"--runtime={seconds + 1}", "--rw=randwrite", *flood)
     return float(jobs[0]["read"]["clat_ns"]["percentile"]["99.000000"]) / 1e6
 
 
