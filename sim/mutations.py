@@ -1161,8 +1161,8 @@ add_directed([
 add_directed([
     ("sharing: a link pairs no families", "src/fs/routing/router.cc", "operation.linked != Ino{} ?", "false ?",
      "AMaildirMovesOnce"),
-    ("sharing: a sync is a pause of the partner", "src/cluster/sharing/sharing.cc", "if (sync && partner)",
-     "if (false && partner)", "AMaildirMovesOnce"),
+    ("sharing: a sync is a pause of the partner", "src/cluster/sharing/sharing.cc",
+     "if (h) h->note_interlude(", "if (h && h == find(family)) h->note_interlude(", "AMaildirMovesOnce"),
 ], "scenario_test Handoff")
 add_directed([
     ("soft: a timeout unlocks a held range", "src/fs/data/handle_ops.cc",

@@ -337,7 +337,7 @@ Result<void> Filesystem::release(Ino ino, Handle handle, std::uint64_t flock_own
 Result<void> Filesystem::fsync(Ino ino, Handle handle, bool data_only) {
   const Time begin = rt::now();
   const Result<void> synced = tree_of(ino).fsync(ino, handle, data_only);
-  impl_->sharing.note_interlude(ino.family(), /*sync=*/true, begin);
+  impl_->sharing.note_sync(ino.family(), begin);
   return synced;
 }
 
@@ -413,7 +413,7 @@ Result<void> Filesystem::setlk(const Caller& caller, Ino ino, Handle handle,
   if (request.type == LockRequest::Type::kRead) impl_->sharing_monitor.watch(ino);
   const Time begin = rt::now();
   const Result<void> done = impl_->handle_ops.setlk(caller, ino, handle, request, wait);
-  impl_->sharing.note_interlude(ino.family(), /*sync=*/false, begin);
+  impl_->sharing.note_advisory_lock(ino.family(), begin);
   return done;
 }
 

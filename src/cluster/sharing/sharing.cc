@@ -40,21 +40,24 @@ void Sharing::Operation::end() {
   }
 }
 
-void Sharing::note_wait(Family family, Time begin) {
+std::array<FamilyHistory*, 2> Sharing::find_with_partner(Family family) {
   FamilyHistory* history = find(family);
-  if (!history) return;
-  history->note_wait(begin, rt::now());
-  if (FamilyHistory* partner = find_directory(history->partner_at(rt::now())))
-    partner->note_wait(begin, rt::now());
+  return {history, history ? find_directory(history->partner_at(rt::now())) : nullptr};
+}
+
+void Sharing::note_wait(Family family, Time begin) {
+  for (FamilyHistory* h : find_with_partner(family))
+    if (h) h->note_wait(begin, rt::now());
 }
 
 // The partner would take a long sync for a pause, and give its lock up after each change.
-void Sharing::note_interlude(Family family, bool sync, Time begin) {
-  FamilyHistory* history = find(family);
-  if (!history) return;
-  history->note_interlude(tuning_, sync, begin, rt::now());
-  FamilyHistory* partner = find_directory(history->partner_at(rt::now()));
-  if (sync && partner) partner->note_interlude(tuning_, sync, begin, rt::now());
+void Sharing::note_sync(Family family, Time begin) {
+  for (FamilyHistory* h : find_with_partner(family))
+    if (h) h->note_interlude(tuning_, /*sync=*/true, begin, rt::now());
+}
+
+void Sharing::note_advisory_lock(Family family, Time begin) {
+  if (FamilyHistory* h = find(family)) h->note_interlude(tuning_, /*sync=*/false, begin, rt::now());
 }
 
 void Sharing::note_foreign_lookup(Ino file) {

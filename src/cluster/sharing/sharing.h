@@ -61,7 +61,8 @@ class Sharing {
 
   // Events, which count only in a family that has a history.
   void note_wait(Family family, Time begin);
-  void note_interlude(Family family, bool sync, Time begin);
+  void note_sync(Family family, Time begin);
+  void note_advisory_lock(Family family, Time begin);
   void begin_switch(Family family, bool to_served) {  // this one starts a history
     note_shared(family).begin_switch(tuning_, to_served, rt::now());
   }
@@ -119,6 +120,7 @@ class Sharing {
   FamilyHistory* find_directory(Family family) {
     return family == Family{} ? nullptr : find(family);
   }
+  std::array<FamilyHistory*, 2> find_with_partner(Family family);  // either can be null
 
   const SharingTuning tuning_;
   const SharingPolicy policy_{tuning_};
