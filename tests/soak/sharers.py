@@ -15,7 +15,7 @@ import content
 from content import get, put, record
 from state import AREAS, NODES, Stamp, now
 from testbed.workers import Counters, opened
-from worker import Worker, in_child
+from worker import MOST_REPORTS, Worker, in_child
 
 SLOT_S = 3
 BURST_S = 0.25
@@ -63,6 +63,8 @@ def burst(pause_s=PAUSE_S):
 
 
 class Sharer(Worker):
+    most_reports = MOST_REPORTS + SESSIONS  # One operation writes all session files, and each reports its own loss.
+
     def __init__(self, state, home, board):
         super().__init__(state, f"sharer-{home}")
         self.home, self.board, self.area = home, board, AREAS[0]

@@ -52,6 +52,8 @@ def in_child(call):
 class Worker:
     """A subclass has step(), which works during a round, and review(), which verifies its files after the faults."""
 
+    most_reports = MOST_REPORTS
+
     def __init__(self, state, name):
         self.state, self.name = state, name
         self.random = random.Random(f"{state.seed}/{name}")
@@ -146,7 +148,7 @@ class Worker:
 
     def insist(self, operation, *args, **options):
         """For a review: without faults, an operation must succeed once the losses have been reported."""
-        if not any(self.attempt(operation, *args, **options) for _ in range(len(NODES) * MOST_REPORTS)):
+        if not any(self.attempt(operation, *args, **options) for _ in range(len(NODES) * self.most_reports)):
             self.wrong("error", f"{operation.__name__}{args} keeps failing")
 
     def explained(self, error, stamp, reporter):
@@ -167,5 +169,5 @@ class Worker:
             # A full device or volume can discard a store through a mapping.
             if last_loss := max(node.lossy_until, run.full_until, run.quota_until):
                 self._reports[reporter, stamp.node, last_loss] += 1
-                return self._reports[reporter, stamp.node, last_loss] <= MOST_REPORTS
+                return self._reports[reporter, stamp.node, last_loss] <= self.most_reports
         return holds_soon(lambda: not self.state.certain(stamp))
