@@ -63,8 +63,6 @@ def burst(pause_s=PAUSE_S):
 
 
 class Sharer(Worker):
-    most_reports = MOST_REPORTS + SESSIONS  # One operation writes all session files, and each reports its own loss.
-
     def __init__(self, state, home, board):
         super().__init__(state, f"sharer-{home}")
         self.home, self.board, self.area = home, board, AREAS[0]
@@ -105,6 +103,10 @@ class Sharer(Worker):
             for check in (self.verify_log, self.verify_removals):
                 self.insist(check, self.area, node=NODES[(self.index + 1) % len(NODES)])
             self.remove_leftovers()
+
+    def most_reports(self, reporter):
+        """sessions() writes all session files, and each reports its own loss."""
+        return MOST_REPORTS + (SESSIONS if reporter.startswith(self.sessions.__name__) else 0)
 
     def next_serial(self):
         self.serial += 1

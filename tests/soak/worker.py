@@ -52,8 +52,6 @@ def in_child(call):
 class Worker:
     """A subclass has step(), which works during a round, and review(), which verifies its files after the faults."""
 
-    most_reports = MOST_REPORTS
-
     def __init__(self, state, name):
         self.state, self.name = state, name
         self.random = random.Random(f"{state.seed}/{name}")
@@ -148,8 +146,11 @@ class Worker:
 
     def insist(self, operation, *args, **options):
         """For a review: without faults, an operation must succeed once the losses have been reported."""
-        if not any(self.attempt(operation, *args, **options) for _ in range(len(NODES) * self.most_reports)):
+        if not any(self.attempt(operation, *args, **options) for _ in range(len(NODES) * MOST_REPORTS)):
             self.wrong("error", f"{operation.__name__}{args} keeps failing")
+
+    def most_reports(self, reporter):
+        return MOST_REPORTS
 
     def explained(self, error, stamp, reporter):
         node, run = self.state.nodes[stamp.node], self.state.run
@@ -169,5 +170,5 @@ class Worker:
             # A full device or volume can discard a store through a mapping.
             if last_loss := max(node.lossy_until, run.full_until, run.quota_until):
                 self._reports[reporter, stamp.node, last_loss] += 1
-                return self._reports[reporter, stamp.node, last_loss] <= self.most_reports
+                return self._reports[reporter, stamp.node, last_loss] <= self.most_reports(reporter)
         return holds_soon(lambda: not self.state.certain(stamp))
