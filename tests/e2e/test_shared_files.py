@@ -11,6 +11,7 @@ import subprocess
 import time
 
 import testbed
+from testbed import wait_for
 from testbed.workers import opened
 
 MIB = 1 << 20
@@ -179,15 +180,23 @@ class SharedFiles(testbed.Case):
                 self.assertLess((sent() - before) / 20, 12_000)  # the whole map has 50 kB
 
     def test_names_stay_cached_beside_a_slow_writer(self):
+        """With slow commits, the first changes can start a service, after which names are uncached for up to 3 s."""
         self.fa.touch()
-        for change in range(4):
-            (self.fa.parent / f"new{change}").touch()
-            self.assertTrue((self.fb.parent / f"new{change}").exists())
+        requests = []
+
+        def change_and_read():
+            name = f"new{len(requests)}"
+            (self.fa.parent / name).touch()
+            self.assertTrue((self.fb.parent / name).exists())
             time.sleep(0.1)  # at most ten changes a second. In the first 50 ms, the node may cache no names
             before = self.counter("fuse_request_seconds_count", "b")
-            for _ in range(20_000):
+            for _ in range(2000):
                 os.stat(self.fb)
-            self.assertLess(self.counter("fuse_request_seconds_count", "b") - before, 4000)
+            requests.append(self.counter("fuse_request_seconds_count", "b") - before)
+            return len(requests) >= 4 and max(requests[-4:]) < 200
+
+        wait_for("cached names after four changes in a row", change_and_read,
+                 details=lambda: f"requests for 2,000 stat calls: {requests}")
 
 
 if __name__ == "__main__":
