@@ -111,6 +111,7 @@ class Barriers(Base):
         self.mount()
         fd = self.open(self.f, os.O_RDWR)
         os.write(fd, DATA)
+        self.keep_from_reclaim(fd)
         self.assertEqual(0, syncfs(self.d))
         self.assertTrue(DATA == os.pread(fd, len(DATA), 0))
         self.assertEqual([0], self.metrics("read_bytes_total"))

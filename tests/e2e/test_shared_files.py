@@ -114,6 +114,7 @@ class SharedFiles(testbed.Case):
         data = os.urandom(4 * MIB)
         with opened(self.fa, os.O_CREAT | os.O_RDWR, 0o640) as fd:
             os.write(fd, data)
+            self.keep_from_reclaim(fd)
             os.setxattr(fd, "user.note", b"value")
             self.assertEqual(len(data), self.fb.stat().st_size)
             listing = subprocess.check_output(["ls", "-l", self.fb.parent], text=True)
@@ -137,6 +138,7 @@ class SharedFiles(testbed.Case):
 
         with opened(self.fa, os.O_CREAT | os.O_RDWR) as fd:
             os.write(fd, bytes(4 * MIB))
+            self.keep_from_reclaim(fd)
             for uid in (1000, 1001):
                 os.setxattr(fd, "system.posix_acl_access", acl(uid))
                 self.assertEqual(acl(uid), os.getxattr(self.fb, "system.posix_acl_access"))

@@ -1,5 +1,6 @@
 """Runs unittest cases on test beds."""
 
+import mmap
 import os
 import subprocess
 import sys
@@ -21,6 +22,7 @@ REFERENCE = bool(os.environ.get("ETCFS_E2E_REFERENCE"))
 not_on_ext4 = unittest.skipIf(REFERENCE, "ext4 has other limits")
 etcfs_only = unittest.skipIf(REFERENCE, "needs a daemon of ours")
 
+MAP_LOCKED = 0x2000
 DEADLINE_S = 560  # below the TIMEOUT in tests/e2e/CMakeLists.txt, so that the bed cleans up before CTest kills it
 
 
@@ -86,6 +88,10 @@ class Case(unittest.TestCase):
 
         poll(matches, seconds, 0.1)
         self.assertEqual(expected, found)
+
+    def keep_from_reclaim(self, fd):
+        """The kernel may drop a clean page at any time. It drops a locked one only if the daemon invalidates it."""
+        self.enterContext(mmap.mmap(fd, 0, mmap.MAP_SHARED | MAP_LOCKED, mmap.PROT_READ))
 
     def check_bed(self):
         if problems := self.bed.problems():
