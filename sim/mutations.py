@@ -39,6 +39,8 @@ MUTATIONS = [
      "silent_until_ || etcd_is_away() ||", "silent_until_ ||"),
     ("health: a new connection resumes heartbeats", "src/cluster/health/node_health.cc",
      "etcd_.untested = etcd_.probe_requested = true;", "etcd_.probe_requested = true;"),
+    ("health: a lost probe is not repeated", "src/cluster/health/node_health.cc",
+     "etcd_.symptom() || repeats ?", "etcd_.symptom() ?"),
     ("health: an idle node does not probe", "src/cluster/health/node_health.cc",
      "dependency->probe_requested = true;", "dependency->probe_requested = false;"),
     ("health: the last node to recover is fenced", "src/cluster/health/node_health.cc",
@@ -259,6 +261,7 @@ MUTATIONS = [
 DIRECTED = {
     "health: a slow node keeps sending heartbeats": "scenario_test Health.NodeWithABadLink*",
     "health: a new connection resumes heartbeats": "scenario_test Health.AfterASilence*",
+    "health: a lost probe is not repeated": "scenario_test Health.LostProbes*",
     "health: an idle node does not probe": "scenario_test Health.CommonOutageOfTheDevice*",
     "health: the last node to recover is fenced": "scenario_test Health.CommonOutageOfTheDevice*",
     "health: a write is repeated without a lease": "scenario_test Health.OverwriteIsNotRepeated*",

@@ -43,7 +43,10 @@ void NodeHealth::note_reply(Time sent, rt::Group& fibers) {
   // make the peers wait another TTL.
   if (etcd_is_away() && etcd_.sensor) etcd_.untested = etcd_.probe_requested = true;
   answered_ = std::max(answered_, sent);
-  probe_if_due(etcd_, etcd_.symptom() ? kMaxEtcdProbes : 1, fibers);
+  // After a common outage the peers may wait only half a TTL, which is less than a probe's timeout.
+  const bool repeats = etcd_.untested && etcd_.probed <= rt::now() - options_.ttl / 10;
+  if (repeats) etcd_.probe_requested = true;
+  probe_if_due(etcd_, etcd_.symptom() || repeats ? kMaxEtcdProbes : 1, fibers);
   probe_if_due(device_, 1, fibers);
 }
 
@@ -52,6 +55,7 @@ void NodeHealth::probe_if_due(Dependency& dependency, unsigned most, rt::Group& 
   if (!std::exchange(dependency.probe_requested, false) && !dependency.sensor->needs_probe())
     return;
   ++dependency.probes;
+  dependency.probed = rt::now();
   fibers.spawn([&dependency] {
     dependency.sensor->probe();
     if (!dependency.symptom()) dependency.untested = false;

@@ -58,6 +58,7 @@ class NodeHealth {
     bool probe_requested = false;
     bool untested = false;  // no probe has succeeded since it last did not answer for a TTL
     unsigned probes = 0;    // in flight
+    Time probed{};          // when the latest one began
   };
 
   bool etcd_is_slow() const;
