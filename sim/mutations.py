@@ -40,7 +40,7 @@ MUTATIONS = [
     ("health: a new connection resumes heartbeats", "src/cluster/health/node_health.cc",
      "etcd_.untested = etcd_.probe_requested = true;", "etcd_.probe_requested = true;"),
     ("health: a lost probe is not repeated", "src/cluster/health/node_health.cc",
-     "etcd_.symptom() || repeats ?", "etcd_.symptom() ?"),
+     "repeats ? kMaxEtcdProbes : 1", "repeats ? kMaxEtcdProbes / 4 : 1"),
     ("health: an idle node does not probe", "src/cluster/health/node_health.cc",
      "dependency->probe_requested = true;", "dependency->probe_requested = false;"),
     ("health: the last node to recover is fenced", "src/cluster/health/node_health.cc",

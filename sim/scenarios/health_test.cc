@@ -113,30 +113,55 @@ TEST(Health, AfterASilenceOnlyAProbeResumesTheHeartbeats) {
 
 // Its first probes time out.
 struct LossyLink final : cluster::HealthSensor {
-  cluster::Symptom symptom() const override { return {}; }
-  bool needs_probe() const override { return false; }
-  void probe() override { rt::sleep_for(++probes <= lost ? cluster::longest_round_trip(3s) : 1ms); }
+  cluster::Symptom symptom() const override { return stall; }
+  bool needs_probe() const override { return static_cast<bool>(stall); }
+  void probe() override {
+    if (++probes <= lost) return rt::sleep_for(cluster::longest_round_trip(3s));
+    rt::sleep_for(1ms);
+    stall = {};
+  }
 
+  cluster::Symptom stall;
   unsigned lost = 0, probes = 0;
 };
 
 // After a common outage the peers may wait only half a TTL, which is less than a probe's timeout.
 TEST(Health, LostProbesAfterAnOutageDelayTheHeartbeatsByLessThanHalfATtl) {
   for (const unsigned lost : {0U, 1U, 3U})
-    scenario({}, [lost](Cluster&) {
-      LossyLink link;
-      link.lost = lost;
-      cluster::NodeHealth health({.ttl = 3s, .longest_request = 30s, .etcd = &link});
-      rt::Group probes(rt::Runtime::current(), "probes");
-      health.start();
-      health.note_peer_heartbeat("b", {});
-      rt::sleep_for(3100ms);
-      for (const Time end = rt::now() + 1200ms; rt::now() < end; rt::sleep_for(100ms))
-        for (int reply = 0; reply < 5; reply++) health.note_reply(rt::now(), probes);
-      EXPECT_FALSE(health.gives_way()) << lost;
-      EXPECT_EQ(link.probes, lost + 1);
-      probes.wait();
-    });
+    for (const bool stalled : {false, true})
+      scenario({}, [lost, stalled](Cluster&) {
+        LossyLink link;
+        link.lost = lost;
+        if (stalled) link.stall = {cluster::Trouble::kEtcdStalled, rt::now()};
+        cluster::NodeHealth health({.ttl = 3s, .longest_request = 30s, .etcd = &link});
+        rt::Group probes(rt::Runtime::current(), "probes");
+        health.start();
+        health.note_peer_heartbeat("b", {});
+        rt::sleep_for(3100ms);
+        for (const Time end = rt::now() + 1200ms; rt::now() < end; rt::sleep_for(100ms))
+          for (int reply = 0; reply < 5; reply++) health.note_reply(rt::now(), probes);
+        EXPECT_FALSE(health.gives_way()) << lost;
+        EXPECT_EQ(link.probes, lost + 1);
+        probes.wait();
+      });
+}
+
+// On a narrow link, a second probe would delay the first heartbeat.
+TEST(Health, ProbeIsNotRepeatedUntilALaterRequestOvertakesIt) {
+  scenario({}, [](Cluster&) {
+    LossyLink link;
+    link.lost = 1;
+    cluster::NodeHealth health({.ttl = 3s, .longest_request = 30s, .etcd = &link});
+    rt::Group probes(rt::Runtime::current(), "probes");
+    health.start();
+    rt::sleep_for(3100ms);
+    const Time first = rt::now();
+    health.note_reply(first, probes);
+    rt::sleep_for(1s);
+    health.note_reply(first, probes);
+    probes.wait();
+    EXPECT_EQ(link.probes, 1U);
+  });
 }
 
 TEST(Health, CommonTroubleWithEtcdFencesNobody) {

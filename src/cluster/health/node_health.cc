@@ -43,10 +43,12 @@ void NodeHealth::note_reply(Time sent, rt::Group& fibers) {
   // make the peers wait another TTL.
   if (etcd_is_away() && etcd_.sensor) etcd_.untested = etcd_.probe_requested = true;
   answered_ = std::max(answered_, sent);
-  // After a common outage the peers may wait only half a TTL, which is less than a probe's timeout.
-  const bool repeats = etcd_.untested && etcd_.probed <= rt::now() - options_.ttl / 10;
+  // A probe that a later request has overtaken is probably lost. After a common outage the peers
+  // may wait only half a TTL, which is less than its timeout.
+  const bool repeats =
+      (etcd_.untested || etcd_.symptom()) && etcd_.probed <= sent - options_.ttl / 10;
   if (repeats) etcd_.probe_requested = true;
-  probe_if_due(etcd_, etcd_.symptom() || repeats ? kMaxEtcdProbes : 1, fibers);
+  probe_if_due(etcd_, repeats ? kMaxEtcdProbes : 1, fibers);
   probe_if_due(device_, 1, fibers);
 }
 
