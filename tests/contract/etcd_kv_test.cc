@@ -2,18 +2,22 @@
 #include <grpcpp/grpcpp.h>
 #include <gtest/gtest.h>
 
+#include <atomic>
 #include <cstdlib>
 #include <filesystem>
 #include <fstream>
 #include <numeric>
+#include <thread>
 
 #include "etcd_rpc.grpc.pb.h"
+#include "tests/contract/headerless_watch.h"
 #include "tests/contract/kv_bed.h"
 #include "tests/contract/tcp_proxy.h"
 
 namespace etcfs::testing {
 namespace {
 
+namespace pb = etcdserverpb;
 using meta::EtcdOptions;
 using meta::RangeOp;
 using meta::TxnOutcome;
@@ -347,7 +351,6 @@ void admin(Stub& stub, grpc::Status (Stub::*call)(grpc::ClientContext*, const Re
 }
 
 void enable_auth(const std::string& endpoint) {
-  namespace pb = etcdserverpb;
   auto stub = pb::Auth::NewStub(grpc::CreateChannel(endpoint, grpc::InsecureChannelCredentials()));
   for (const char* name : {"root", "guest"}) {
     pb::AuthUserAddRequest add;
@@ -464,6 +467,67 @@ TEST(EtcdKv, PausesAfterARejectedLogin) {
     EXPECT_EQ(client->txn(put_txn("a", "1"), soon()).reason, Reason::kAccess);
     EXPECT_GE(logins(etcd), 2);
     EXPECT_LE(logins(etcd), 1 + (rt::now() - begun) / 500ms);
+  });
+}
+
+// Forwards logins and transactions to a real etcd. The first login waits, as it does in a member
+// that has passed it to a dead leader.
+class LoginRelay final : public pb::Auth::Service, public pb::KV::Service {
+ public:
+  explicit LoginRelay(const EtcdServer& etcd)
+      : channel_(grpc::CreateChannel(etcd.endpoint(), grpc::InsecureChannelCredentials())) {
+    grpc::ServerBuilder builder;
+    builder.AddListeningPort("127.0.0.1:0", grpc::InsecureServerCredentials(), &port_);
+    builder.RegisterService(static_cast<pb::Auth::Service*>(this)).RegisterService(&watch_);
+    server_ = builder.RegisterService(static_cast<pb::KV::Service*>(this)).BuildAndStart();
+  }
+  std::string endpoint() const { return "127.0.0.1:" + std::to_string(port_); }
+
+  grpc::Status Authenticate(grpc::ServerContext* call, const pb::AuthenticateRequest* request,
+                            pb::AuthenticateResponse* reply) override {
+    grpc::ClientContext context;
+    if (logins++ > 0) return pb::Auth::NewStub(channel_)->Authenticate(&context, *request, reply);
+    while (holds_first && !call->IsCancelled()) std::this_thread::sleep_for(5ms);
+    holds_first = false;
+    return {grpc::StatusCode::UNAVAILABLE, "etcdserver: request timed out"};
+  }
+  grpc::Status Txn(grpc::ServerContext* call, const pb::TxnRequest* request,
+                   pb::TxnResponse* reply) override {
+    grpc::ClientContext context;
+    for (const auto& [name, value] : call->client_metadata())
+      if (name == "token") context.AddMetadata("token", {value.data(), value.size()});
+    return pb::KV::NewStub(channel_)->Txn(&context, *request, reply);
+  }
+
+  std::atomic<int> logins = 0;
+  std::atomic<bool> holds_first = true;
+
+ private:
+  std::shared_ptr<grpc::Channel> channel_;
+  HeaderlessWatch watch_;
+  int port_ = 0;
+  std::unique_ptr<grpc::Server> server_;
+};
+
+TEST(EtcdKv, ALostLoginIsRepeatedForTheOtherCallers) {
+  EtcdServer etcd({.arguments = {"--bcrypt-cost", "4"}});
+  ASSERT_TRUE(etcd.start()) << etcd.log();
+  enable_auth(etcd.endpoint());
+  LoginRelay relay(etcd);
+  rt::Runtime runtime;
+  run_in_fiber(runtime, [&] {
+    Client client(
+        runtime,
+        EtcdOptions{.endpoints = {relay.endpoint()}, .user = "root", .password = "root-password"});
+    client.group().spawn([&] { EXPECT_TRUE(client->txn(put_txn("a", "1"), soon()).done()); });
+    for (const Time limit = soon(); relay.logins == 0 && rt::now() < limit;) rt::sleep_for(1ms);
+    rt::Group others(runtime, "others");
+    for (int i = 0; i < 10; i++)
+      others.spawn([&] { EXPECT_TRUE(client->txn(put_txn("b", "1"), soon()).done()); });
+    others.wait();
+    EXPECT_TRUE(relay.holds_first.exchange(false));
+    client.group().wait();
+    EXPECT_EQ(relay.logins, 2);
   });
 }
 

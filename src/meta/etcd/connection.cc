@@ -26,6 +26,24 @@ class PostedTag final : public CompletionTag {
   std::function<void(bool)> fn_;
 };
 
+// Sets a flag during a login, and wakes the waiters afterwards, also if its fiber is killed.
+class LoginTurn {
+ public:
+  LoginTurn(bool& running, rt::Condition& ended) : running_(running), ended_(ended) {
+    running_ = true;
+  }
+  ~LoginTurn() {
+    running_ = false;
+    ended_.notify_all();
+  }
+  LoginTurn(const LoginTurn&) = delete;
+  LoginTurn& operator=(const LoginTurn&) = delete;
+
+ private:
+  bool& running_;
+  rt::Condition& ended_;
+};
+
 }  // namespace
 
 CompletionTag* posted_tag(rt::Runtime& runtime, std::function<void(bool)> fn) {
@@ -170,17 +188,30 @@ void Connection::prepare(grpc::ClientContext& context) {
 Result<void> Connection::log_in(Time deadline) {
   if (!needs_login()) return {};
   if (runtime_.now() < next_login_) rt::sleep_until(std::min(deadline, next_login_));
-  login_.lock();
-  struct Unlock {
-    rt::Mutex& mutex;
-    ~Unlock() { mutex.unlock(); }
-  } unlock{login_};
+  await_login(deadline);
   if (!needs_login()) return {};
+  if (logging_in_) return Reason::kTimeout;
   if (runtime_.now() < next_login_) return Reason::kAccess;
+  const LoginTurn turn(logging_in_, login_ended_);
   const Result<void> result = authenticate(deadline);
+  if (!needs_login()) return {};
   next_login_ =
       !result && result.error() == Reason::kAccess ? runtime_.now() + kLoginPause : Time{};
   return result;
+}
+
+// A lost login would hold up the heartbeats until its deadline, so one waiter repeats the request.
+// The first caller alone handles a refusal.
+void Connection::await_login(Time deadline) {
+  while (logging_in_ && needs_login() && runtime_.now() < deadline) {
+    const Time overdue = repeating_login_ ? Time::max() : login_sent_ + kFirstSilence;
+    if (runtime_.now() < overdue) {
+      login_ended_.wait_until(std::min(deadline, overdue));
+    } else {
+      const LoginTurn turn(repeating_login_, login_ended_);
+      (void)request_token(deadline);
+    }
+  }
 }
 
 Verdict Connection::judge_call(const grpc::Status& status, const std::string& token) const {
@@ -216,6 +247,7 @@ bool Connection::diagnose(const grpc::Status& status, Time deadline) {
 }
 
 grpc::Status Connection::request_token(Time deadline) {
+  login_sent_ = runtime_.now();
   std::string token;
   grpc::Status status = attempt<pb::AuthenticateRequest, pb::AuthenticateResponse>(
       [](Endpoint& e, auto* context, const auto& request, auto* queue) {

@@ -147,6 +147,7 @@ class Connection {
 
  private:
   void run();  // completion thread
+  void await_login(Time deadline);  // of another fiber
   Result<void> authenticate(Time deadline);
   grpc::Status request_token(Time deadline);
   void explain(const std::string& cause) const;
@@ -188,7 +189,7 @@ class Connection {
   Revision newest_revision_;
   std::set<std::string> reported_;  // cluster id mismatches that are in the log
   rt::Condition probed_;
-  Time next_tls_reload_{}, next_login_{};
+  Time next_tls_reload_{}, next_login_{}, login_sent_{};
   std::size_t current_ = 0;
   Time last_answer_{};             // of the present endpoint, to a call that needs a quorum
   Nanos silence_ = kFirstSilence;  // more while none answers, or where answers take long
@@ -199,7 +200,8 @@ class Connection {
   Time next_warning_{};       // of an outage
   std::string token_;
   bool auth_disabled_ = false;
-  rt::Mutex login_;
+  bool logging_in_ = false, repeating_login_ = false;
+  rt::Condition login_ended_;
   std::size_t callers_ = 0;                               // fibers inside a call
   std::map<grpc::ClientContext*, std::size_t> contexts_;  // and their endpoints
   std::shared_ptr<bool> closed_ = std::make_shared<bool>(false);
