@@ -470,8 +470,8 @@ TEST(EtcdKv, PausesAfterARejectedLogin) {
   });
 }
 
-// Forwards logins and transactions to a real etcd. The first login waits, as it does in a member
-// that has passed it to a dead leader.
+// Forwards logins and transactions to a real etcd. The first two logins wait, as they do in a
+// member that has passed them to a dead leader.
 class LoginRelay final : public pb::Auth::Service, public pb::KV::Service {
  public:
   explicit LoginRelay(const EtcdServer& etcd)
@@ -486,9 +486,9 @@ class LoginRelay final : public pb::Auth::Service, public pb::KV::Service {
   grpc::Status Authenticate(grpc::ServerContext* call, const pb::AuthenticateRequest* request,
                             pb::AuthenticateResponse* reply) override {
     grpc::ClientContext context;
-    if (logins++ > 0) return pb::Auth::NewStub(channel_)->Authenticate(&context, *request, reply);
-    while (holds_first && !call->IsCancelled()) std::this_thread::sleep_for(5ms);
-    holds_first = false;
+    if (logins++ > 1) return pb::Auth::NewStub(channel_)->Authenticate(&context, *request, reply);
+    while (holds && !call->IsCancelled()) std::this_thread::sleep_for(5ms);
+    holds = false;
     return {grpc::StatusCode::UNAVAILABLE, "etcdserver: request timed out"};
   }
   grpc::Status Txn(grpc::ServerContext* call, const pb::TxnRequest* request,
@@ -500,7 +500,7 @@ class LoginRelay final : public pb::Auth::Service, public pb::KV::Service {
   }
 
   std::atomic<int> logins = 0;
-  std::atomic<bool> holds_first = true;
+  std::atomic<bool> holds = true;
 
  private:
   std::shared_ptr<grpc::Channel> channel_;
@@ -519,15 +519,16 @@ TEST(EtcdKv, ALostLoginIsRepeatedForTheOtherCallers) {
     Client client(
         runtime,
         EtcdOptions{.endpoints = {relay.endpoint()}, .user = "root", .password = "root-password"});
-    client.group().spawn([&] { EXPECT_TRUE(client->txn(put_txn("a", "1"), soon()).done()); });
-    for (const Time limit = soon(); relay.logins == 0 && rt::now() < limit;) rt::sleep_for(1ms);
-    rt::Group others(runtime, "others");
+    int done = 0;
     for (int i = 0; i < 10; i++)
-      others.spawn([&] { EXPECT_TRUE(client->txn(put_txn("b", "1"), soon()).done()); });
-    others.wait();
-    EXPECT_TRUE(relay.holds_first.exchange(false));
+      client.group().spawn([&] {
+        if (client->txn(put_txn("a", "1"), soon()).done()) done++;
+      });
+    while (done < 8 && relay.holds) rt::sleep_for(5ms);
+    EXPECT_TRUE(relay.holds.exchange(false));
     client.group().wait();
-    EXPECT_EQ(relay.logins, 2);
+    EXPECT_EQ(done, 10);
+    EXPECT_LE(relay.logins, 4);
   });
 }
 

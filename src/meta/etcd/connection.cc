@@ -26,21 +26,21 @@ class PostedTag final : public CompletionTag {
   std::function<void(bool)> fn_;
 };
 
-// Sets a flag during a login, and wakes the waiters afterwards, also if its fiber is killed.
+// Counts a login in flight, and wakes the waiters afterwards, also if its fiber is killed.
 class LoginTurn {
  public:
-  LoginTurn(bool& running, rt::Condition& ended) : running_(running), ended_(ended) {
-    running_ = true;
+  LoginTurn(unsigned& running, rt::Condition& ended) : running_(running), ended_(ended) {
+    running_++;
   }
   ~LoginTurn() {
-    running_ = false;
+    running_--;
     ended_.notify_all();
   }
   LoginTurn(const LoginTurn&) = delete;
   LoginTurn& operator=(const LoginTurn&) = delete;
 
  private:
-  bool& running_;
+  unsigned& running_;
   rt::Condition& ended_;
 };
 
@@ -190,9 +190,9 @@ Result<void> Connection::log_in(Time deadline) {
   if (runtime_.now() < next_login_) rt::sleep_until(std::min(deadline, next_login_));
   await_login(deadline);
   if (!needs_login()) return {};
-  if (logging_in_) return Reason::kTimeout;
+  if (logins_ > 0) return Reason::kTimeout;
   if (runtime_.now() < next_login_) return Reason::kAccess;
-  const LoginTurn turn(logging_in_, login_ended_);
+  const LoginTurn turn(logins_, login_ended_);
   const Result<void> result = authenticate(deadline);
   if (!needs_login()) return {};
   next_login_ =
@@ -200,15 +200,16 @@ Result<void> Connection::log_in(Time deadline) {
   return result;
 }
 
-// A lost login would hold up the heartbeats until its deadline, so one waiter repeats the request.
+// A lost login would hold up the heartbeats until its deadline, so waiters repeat the request.
 // The first caller alone handles a refusal.
 void Connection::await_login(Time deadline) {
-  while (logging_in_ && needs_login() && runtime_.now() < deadline) {
-    const Time overdue = repeating_login_ ? Time::max() : login_sent_ + kFirstSilence;
+  while (logins_ > 0 && needs_login() && runtime_.now() < deadline) {
+    const Nanos patience = std::max(kFirstSilence, 2 * login_took_);  // a login is expensive
+    const Time overdue = login_repeats_ < kMaxLoginRepeats ? login_sent_ + patience : Time::max();
     if (runtime_.now() < overdue) {
       login_ended_.wait_until(std::min(deadline, overdue));
     } else {
-      const LoginTurn turn(repeating_login_, login_ended_);
+      const LoginTurn turn(login_repeats_, login_ended_);
       (void)request_token(deadline);
     }
   }
@@ -247,7 +248,7 @@ bool Connection::diagnose(const grpc::Status& status, Time deadline) {
 }
 
 grpc::Status Connection::request_token(Time deadline) {
-  login_sent_ = runtime_.now();
+  const Time sent = login_sent_ = runtime_.now();
   std::string token;
   grpc::Status status = attempt<pb::AuthenticateRequest, pb::AuthenticateResponse>(
       [](Endpoint& e, auto* context, const auto& request, auto* queue) {
@@ -259,7 +260,9 @@ grpc::Status Connection::request_token(Time deadline) {
       },
       +[](pb::AuthenticateResponse& reply) { return std::move(*reply.mutable_token()); }, deadline,
       token);
-  if (status.ok()) token_ = std::move(token);
+  if (!status.ok()) return status;
+  token_ = std::move(token);
+  login_took_ = runtime_.now() - sent;
   return status;
 }
 
@@ -312,9 +315,9 @@ Result<void> Connection::retry(Time deadline, const std::function<grpc::Status(T
         if (!may_repeat(logins++)) return Reason::kAccess;
         continue;
       }
-      // A slow server gets more time at the next try: a long listing must end one day.
-      if (last == Reason::kTimeout) patience = std::min<Nanos>(patience * 2, 60s);
     }
+    // A slow server gets more time at the next try: a long listing must end one day.
+    if (last == Reason::kTimeout) patience = std::min<Nanos>(patience * 2, 60s);
     Nanos pause = 10ms * (1 << std::min(tries, 6u));
     pause = pause / 2 + Nanos(runtime_.random_below(static_cast<std::uint64_t>(pause.count())));
     rt::sleep_until(std::min<Time>(deadline, runtime_.now() + pause));

@@ -180,6 +180,7 @@ class Connection {
   // A deadline so short that any server may miss it says nothing about this one.
   static constexpr Nanos kShortestFairWait = 500ms;
   static constexpr Nanos kLoginPause = 500ms;
+  static constexpr unsigned kMaxLoginRepeats = 3;
   // Probes are tracked under this index. They outlast a switch of the endpoint, because on a slow
   // host the next switch would always come before the reply.
   static constexpr std::size_t kProbes = SIZE_MAX;
@@ -200,7 +201,8 @@ class Connection {
   Time next_warning_{};       // of an outage
   std::string token_;
   bool auth_disabled_ = false;
-  bool logging_in_ = false, repeating_login_ = false;
+  unsigned logins_ = 0, login_repeats_ = 0;  // in flight
+  Nanos login_took_{};                       // the last successful one
   rt::Condition login_ended_;
   std::size_t callers_ = 0;                               // fibers inside a call
   std::map<grpc::ClientContext*, std::size_t> contexts_;  // and their endpoints
