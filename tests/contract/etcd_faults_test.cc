@@ -9,7 +9,6 @@
 #include "cluster/etcd_care.h"
 #include "etcd_rpc.grpc.pb.h"
 #include "meta/budget/budget.h"
-#include "tests/contract/headerless_watch.h"
 #include "tests/contract/kv_bed.h"
 #include "tests/contract/tcp_proxy.h"
 
@@ -66,6 +65,15 @@ class StaleRelay final : public pb::KV::Service {
   }
 
  private:
+  class HeaderlessWatch final : public pb::Watch::Service {
+    grpc::Status Watch(
+        grpc::ServerContext* /*context*/,
+        grpc::ServerReaderWriter<pb::WatchResponse, pb::WatchRequest>* stream) override {
+      for (pb::WatchRequest request; stream->Read(&request);) stream->Write(pb::WatchResponse());
+      return grpc::Status::OK;
+    }
+  };
+
   std::unique_ptr<pb::KV::Stub> stub_;
   HeaderlessWatch watch_;
   pb::RangeResponse last_range_;

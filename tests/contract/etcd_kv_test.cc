@@ -10,7 +10,6 @@
 #include <thread>
 
 #include "etcd_rpc.grpc.pb.h"
-#include "tests/contract/headerless_watch.h"
 #include "tests/contract/kv_bed.h"
 #include "tests/contract/tcp_proxy.h"
 
@@ -472,13 +471,14 @@ TEST(EtcdKv, PausesAfterARejectedLogin) {
 
 // Forwards logins and transactions to a real etcd. The first two logins wait, as they do in a
 // member that has passed them to a dead leader.
-class LoginRelay final : public pb::Auth::Service, public pb::KV::Service {
+class LoginRelay final : pb::Auth::Service, pb::KV::Service, pb::Watch::Service {
  public:
   explicit LoginRelay(const EtcdServer& etcd)
       : channel_(grpc::CreateChannel(etcd.endpoint(), grpc::InsecureChannelCredentials())) {
     grpc::ServerBuilder builder;
     builder.AddListeningPort("127.0.0.1:0", grpc::InsecureServerCredentials(), &port_);
-    builder.RegisterService(static_cast<pb::Auth::Service*>(this)).RegisterService(&watch_);
+    builder.RegisterService(static_cast<pb::Auth::Service*>(this));
+    builder.RegisterService(static_cast<pb::Watch::Service*>(this));
     server_ = builder.RegisterService(static_cast<pb::KV::Service*>(this)).BuildAndStart();
   }
   std::string endpoint() const { return "127.0.0.1:" + std::to_string(port_); }
@@ -498,13 +498,24 @@ class LoginRelay final : public pb::Auth::Service, public pb::KV::Service {
       if (name == "token") context.AddMetadata("token", {value.data(), value.size()});
     return pb::KV::NewStub(channel_)->Txn(&context, *request, reply);
   }
+  // The client's probe of an endpoint has one request and one reply.
+  grpc::Status Watch(grpc::ServerContext*,
+                     grpc::ServerReaderWriter<pb::WatchResponse, pb::WatchRequest>* probe) override {
+    grpc::ClientContext context;
+    const auto stream = pb::Watch::NewStub(channel_)->Watch(&context);
+    pb::WatchRequest request;
+    pb::WatchResponse reply;
+    if (probe->Read(&request) && stream->Write(request) && stream->Read(&reply)) probe->Write(reply);
+    context.TryCancel();
+    (void)stream->Finish();
+    return grpc::Status::OK;
+  }
 
   std::atomic<int> logins = 0;
   std::atomic<bool> holds = true;
 
  private:
   std::shared_ptr<grpc::Channel> channel_;
-  HeaderlessWatch watch_;
   int port_ = 0;
   std::unique_ptr<grpc::Server> server_;
 };
