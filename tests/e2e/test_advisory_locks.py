@@ -530,7 +530,8 @@ class LocksOfADeadNode(LockCase):
         for waiter in waiters:
             waiter.end()
         for kind in KINDS:
-            self.assertTrue(mine.lock(mine.open(self.da / kind, os.O_RDWR), kind, X), kind)
+            wait = kind != "posix"  # the kernel reports the last close asynchronously
+            self.assertTrue(mine.lock(mine.open(self.da / kind, os.O_RDWR), kind, X, 0, 0, wait), kind)
 
 
 if __name__ == "__main__":
