@@ -173,9 +173,7 @@ class Volumes(BothVersions):
         shutil.rmtree(directory)
 
 
-class Features(BothVersions, Damage):
-    """For releases from 0.3.0 on."""
-
+class FeatureCase(BothVersions, Damage):
     def setUp(self):
         self.addCleanup(self.remove_all, self.a)
         for version in self.nodes:
@@ -186,6 +184,10 @@ class Features(BothVersions, Damage):
         for i, (one, other, here, there) in enumerate(self.combinations()):
             self.command(one, "volume", "create", here / f"v{i}")
             yield one, other, here / f"v{i}", there / f"v{i}"
+
+
+class Features(FeatureCase):
+    """For releases from 0.3.0 on."""
 
     def test_each_node_verifies_the_checksums_of_the_other(self):
         for writer, reader in itertools.permutations((self.a, self.b)):
@@ -279,6 +281,17 @@ class Features(BothVersions, Damage):
             self.command(other, "volume", "replicate", replicas[1], there, *receiver(one), "--reverse")
             self.assertEqual(everything(replicas[0]), everything(here))
 
+    def test_a_clone_keeps_the_settings_on_either_node(self):
+        self.ctl("volume", "create", self.a / "v", "--overwrite", "in-place", "--size", "1M", "--metadata", "2M")
+        self.ctl("snapshot", "create", self.a / "v", "s")
+        for top in (self.a, self.b):
+            clone = self.report("volume", "clone", top / "v/.snapshots/s", f"on-{top.name}", "--keep-settings")
+            self.assertEqual(("in-place", MIB), (clone["overwrite"], clone["limit_bytes"]))
+
+
+class Release3(FeatureCase):
+    """What release 0.3.0 lacks."""
+
     def replicated_volume(self, top):
         """Returns a volume with the snapshot `s`, its replica, and the replica's earlier snapshot with its files."""
         volume, replica = top / f"on-{top.name}", top / f"replica-on-{top.name}"
@@ -328,12 +341,49 @@ class Features(BothVersions, Damage):
         self.ctl("volume", "promote", self.a / replica.name, name)
         self.assertEqual(files, everything(replica))
 
-    def test_a_clone_keeps_the_settings_on_either_node(self):
-        self.ctl("volume", "create", self.a / "v", "--overwrite", "in-place", "--size", "1M", "--metadata", "2M")
-        self.ctl("snapshot", "create", self.a / "v", "s")
-        for top in (self.a, self.b):
-            clone = self.report("volume", "clone", top / "v/.snapshots/s", f"on-{top.name}", "--keep-settings")
-            self.assertEqual(("in-place", MIB), (clone["overwrite"], clone["limit_bytes"]))
+
+class Disks(FeatureCase):
+    """For releases from 0.4.0 on."""
+
+    def test_both_nodes_write_whole_clusters(self):
+        for one, other, here, there in self.volumes():
+            self.command(one, "volume", "set", here, "--overwrite", "in-place", "--cluster-size", "64K")
+            (here / "image").touch()
+            os.truncate(here / "image", len(content := bytearray(20 * MIB)))
+            for turn, top in enumerate((here, there, here)):
+                self.command(other, "snapshot", "create", top, f"s{turn}")
+                before = bytes(content)
+                for offset in (turn * BLOCK, (turn + 1) * MIB):
+                    content[offset:offset + 100] = os.urandom(100)
+                    overwrite(top / "image", offset, content[offset:offset + 100])
+                self.assertTrue(before == (there / f".snapshots/s{turn}/image").read_bytes())
+            testbed.syncfs(here)
+            self.assertTrue(content == (there / "image").read_bytes())
+            self.assertEqual(4 * 64 << 10, (there / "image").stat().st_blocks * 512)
+
+    def test_a_snapshot_of_two_volumes(self):
+        for one, _, here, there in self.volumes():
+            self.command(one, "volume", "create", second := there.with_name(f"{there.name}-second"))
+            for top in (there, second):
+                (top / "file").write_text(top.name)
+            self.command(one, "snapshot", "create", here, "s", "--with", here.with_name(second.name))
+            for top in (there, second):
+                (top / "file").unlink()
+                self.assertEqual(top.name, (top / ".snapshots/s/file").read_text())
+
+    def test_a_file_that_is_open_on_the_other_node_keeps_its_volume(self):
+        for one, _, here, there in self.volumes():
+            with opened(there / "file", os.O_WRONLY | os.O_CREAT):
+                self.refused_by(one, "has a file of the volume open", "volume", "remove", here, "--if-unused", "--yes")
+
+    def test_a_clone_adopts_the_blocks_of_its_origin(self):
+        for one, other, here, there in self.volumes():
+            populate(here)
+            files, clone = everything(here), there.with_name(f"{there.name}-clone")
+            self.command(one, "volume", "clone", there, clone)
+            self.command(other, "volume", "remove", here, "--yes", "--force", "--wait")
+            self.eventually(None, lambda: self.report_of(one, "volume", "list", clone)["volumes"][0]["origin"], 60)
+            self.assertEqual(files, everything(here.with_name(clone.name)))
 
 
 class RollingUpgrade(CtlCase):
@@ -363,21 +413,26 @@ class RollingUpgrade(CtlCase):
             program = self.install(node, testbed.release_bin_dir("b"))
             self.bed.mount_by(node, [program, *self.bed.mount_argv(node, "--foreground")[1:]])
         stop = threading.Event()
-        had_checksums = "0.2.0" not in testbed.run([program, "--version"]).stdout
+        version = testbed.run([program, "--version"]).stdout.split()[1]
+        new_sums = {"0.2.0": ["added_bytes"], "0.3.0": ["converted_bytes"]}.get(version, [])
+        refusals = []
         with concurrent.futures.ThreadPoolExecutor() as pool:
             writers = [pool.submit(self.keep_writing, here / here.name, there / here.name, stop)
                        for here, there in itertools.permutations((self.a, self.b))]
             try:
                 for node in self.nodes:
-                    self.refused(f"node-{node}", "upgrade", self.a)
+                    early = testbed.run([testbed.bin_dir() / "etcfsctl", "upgrade", self.a], check=False)
+                    refusals.append((early.returncode, f"node-{node}" in early.stdout))
                     self.install(node, testbed.bin_dir())
                     logged = len(self.bed.log(f"node-{node}").read_text())
                     self.bed.signal(node, signal.SIGUSR2)
                     self.bed.wait_for_log(node, " mounted ", logged)
-                self.assertIn("checksums", self.report("upgrade", self.a)["features"])
+                upgrade = self.report("upgrade", self.a)
+                self.assertIn("checksums", upgrade["features"])
+                self.assertEqual([(1, True) if upgrade["changed"] else (0, False)] * 2, refusals)
                 report = self.report("checksum", "add", self.a, "--rate", "8M")
-                self.assertGreater(report["converted_bytes" if had_checksums else "added_bytes"], 5 * MIB)
-                self.assertEqual(0, report["added_bytes" if had_checksums else "converted_bytes"])
+                for field in ("added_bytes", "converted_bytes"):
+                    self.assertTrue(report[field] > 5 * MIB if field in new_sums else report[field] == 0, report)
                 self.ctl("scrub", "start", self.a, "--wait", "--data")
             finally:
                 stop.set()

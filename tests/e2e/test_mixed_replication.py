@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Replication between a filesystem of this build (node a) and one of release 0.3.0 (node b), each with its own etcd.
+"""Replication between a filesystem of this build (node a) and one of a release (node b), each with its own etcd.
 
-`./dev suite mixed` runs this.
+`./dev suite mixed` runs this for releases from 0.3.0 on.
 """
 
 import errno
@@ -77,6 +77,18 @@ class Sites(MixedCase, Damage):
         self.assertLess(sent["sent_bytes"] + sent["resumed_bytes"], 6 * MIB + 50_000)
         return sent
 
+    def replace_with_another_volume(self):
+        """Returns the result of --full, and the snapshot that the replica has shown before."""
+        other = self.volume.with_name("other")
+        self.on(other, "volume", "create", other)
+        (other / "only here").write_text("text")
+        replaced = self.send(other, self.replica)["snapshot"]
+        (self.volume / "file").write_text("new")
+        self.fail_to_send("--full", self.volume, self.replica)
+        done = self.command(*self.transfer(self.volume, self.replica, "--full"))
+        self.assertEqual(everything(self.volume), everything(self.replica))
+        return done, replaced
+
 
 class EitherDirection:
     def test_full_and_incremental(self):
@@ -136,18 +148,6 @@ class EitherDirection:
             names.append(self.send(self.volume, self.replica, "--keep", 3)["snapshot"])
         self.assertEqual(sorted(names[1:]), self.snapshots(self.replica))
 
-    def replace_with_another_volume(self):
-        """Returns the result of --full, and the snapshot that the replica has shown before."""
-        other = self.volume.with_name("other")
-        self.on(other, "volume", "create", other)
-        (other / "only here").write_text("text")
-        replaced = self.send(other, self.replica)["snapshot"]
-        (self.volume / "file").write_text("new")
-        self.fail_to_send("--full", self.volume, self.replica)
-        done = self.command(*self.transfer(self.volume, self.replica, "--full"))
-        self.assertEqual(everything(self.volume), everything(self.replica))
-        return done, replaced
-
 
 class FromTheRelease(EitherDirection, Sites):
     sender, destination = "b", "a"
@@ -172,13 +172,32 @@ class FromTheRelease(EitherDirection, Sites):
         self.ctl("volume", "set", self.replica, "--receive-limit", "none")
         self.send(self.volume, self.replica)
 
+
+class ToTheRelease(EitherDirection, Sites):
+    sender, destination = "a", "b"
+
+    def test_a_volume_with_newer_settings_sends_its_files(self):
+        self.ctl("volume", "set", self.volume, "--overwrite", "in-place", "--cluster-size", "256K")
+        self.ctl("quota", "set", self.volume, "--user", "5", "--size", "1M")
+        self.ctl("snapshot", "schedule", self.volume, "--weekly", "1")
+        (disk := self.volume / "disk").touch()
+        for offset in (5 * MIB, 5 * MIB + 9 * BLOCK, 100):
+            overwrite(disk, offset, os.urandom(5000))
+            self.send(self.volume, self.replica)
+        self.on(self.replica, "volume", "promote", self.replica)
+        self.assertEqual(everything(self.volume), everything(self.replica))
+
+
+class FromRelease3(Sites):
+    sender, destination = "b", "a"
+
     def test_the_release_refuses_newer_options(self):
         for option in ("--snapshots", "--dry-run"):
             self.assertIn(option, self.command(*self.transfer(self.volume, self.replica, option), status=2).stderr)
         self.assertEqual(([], []), (self.snapshots(self.volume), os.listdir(self.a)))
 
 
-class ToTheRelease(EitherDirection, Sites):
+class ToRelease3(Sites):
     sender, destination = "a", "b"
 
     def test_full_warns_that_the_replaced_files_will_go(self):
@@ -215,17 +234,6 @@ class ToTheRelease(EitherDirection, Sites):
 
     def test_a_repair_is_refused(self):
         self.assert_refused_without_effect("repair", "--all")
-
-    def test_a_volume_with_newer_settings_sends_its_files(self):
-        self.ctl("volume", "set", self.volume, "--overwrite", "in-place", "--cluster-size", "256K")
-        self.ctl("quota", "set", self.volume, "--user", "5", "--size", "1M")
-        self.ctl("snapshot", "schedule", self.volume, "--weekly", "1")
-        (disk := self.volume / "disk").touch()
-        for offset in (5 * MIB, 5 * MIB + 9 * BLOCK, 100):
-            overwrite(disk, offset, os.urandom(5000))
-            self.send(self.volume, self.replica)
-        self.on(self.replica, "volume", "promote", self.replica)
-        self.assertEqual(everything(self.volume), everything(self.replica))
 
 
 if __name__ == "__main__":

@@ -19,7 +19,7 @@ from datetime import datetime
 import testbed
 
 # A page of each release, without values.
-RELEASED_SERIES = [testbed.REPO / f"tests/e2e/stored/{version}-metrics.txt" for version in ("0.1.0", "0.2.0", "0.3.0")]
+RELEASED_SERIES = [testbed.REPO / f"tests/e2e/stored/0.{minor}.0-metrics.txt" for minor in (1, 2, 3, 4)]
 DASHBOARD = testbed.REPO / "deploy/grafana/etcfs.json"
 RULES = testbed.REPO / "deploy/prometheus/etcfs.rules.yml"
 MANUAL = testbed.REPO / "docs/monitoring.md"

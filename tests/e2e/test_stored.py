@@ -212,6 +212,14 @@ class InPlace3(Redirect3):
     mkfs_args = ("0.3.0", "in-place")
 
 
+class Redirect4(Redirect3):
+    mkfs_args = ("0.4.0", "redirect")
+
+
+class InPlace4(Redirect3):
+    mkfs_args = ("0.4.0", "in-place")
+
+
 @testbed.etcfs_only
 class Files2(StoredCase):
     """The backup file and the dumps, with the stored device and an empty etcd."""
@@ -247,12 +255,17 @@ class Files3(Files2):
     mkfs_args = ("0.3.0",)
 
 
+class Files4(Files2):
+    mkfs_args = ("0.4.0",)
+
+
 @testbed.etcfs_only
 class Features3(StoredCase, Damage):
     """What stored/features.py has made: one directory for use before the upgrade, and one for use after it."""
 
     nodes = ("a",)
     mkfs_args = ("0.3.0", "features")
+    crc32c_blocks = 106
 
     @classmethod
     def set_up_nodes(cls, bed):
@@ -294,7 +307,8 @@ class Features3(StoredCase, Damage):
         snapshots = lasting(self.stored("snapshots"))
         self.assert_rows(snapshots, lasting(stored_filesystem.listing(self.a, "snapshot")))
         for row in snapshots.values():
-            self.assert_snapshot(self.a / row["path"])
+            if not row["removed"]:
+                self.assert_snapshot(self.a / row["path"])
         self.assert_report(self.stored("holds"), "hold", "list", self.a)
         self.assert_report(self.stored("replicas"), "volume", "replicas", self.a, ignored={"lag_seconds"})
 
@@ -342,7 +356,8 @@ class Features3(StoredCase, Damage):
 
     def use_replica(self, top):
         source, replica = top / "source", top / "replica"
-        history = self.snapshots(replica)
+        history = [row["name"] for row in sorted(self.stored("snapshots").values(), key=lambda row: -row["id"])
+                   if row["path"] and (self.a / row["path"]).is_relative_to(replica)]  # the oldest first
         self.assert_errno(errno.EROFS, (replica / "new").touch)
         overwrite(source / "changed", 2 * BLOCK, os.urandom(BLOCK))
         sent = self.replicate(source, replica)
@@ -366,9 +381,12 @@ class Features3(StoredCase, Damage):
         self.assertLess(sent["sent_bytes"], (source / "large").stat().st_size * 2 // 3)
         self.assertEqual(everything(source), everything(replica))
 
+    def steps(self):
+        return [self.use_checksums, self.use_holds, self.use_quotas, self.use_rollback, self.use_replica,
+                self.resume_transfer]
+
     def use(self, top):
-        for step in (self.use_checksums, self.use_holds, self.use_quotas, self.use_rollback, self.use_replica,
-                     self.resume_transfer):
+        for step in self.steps():
             with self.subTest(f"{step.__name__} {top.name} the upgrade"):
                 step(top)
 
@@ -376,7 +394,7 @@ class Features3(StoredCase, Damage):
         """They convert the checksums, and keep the owners at their limits."""
         files = {path: path.read_bytes() for path in (top / "sums").iterdir()}
         report = self.report("checksum", "add", top / "sums")
-        self.assertEqual((0, 106 * BLOCK), (report["added_bytes"], report["converted_bytes"]))
+        self.assertEqual((0, self.crc32c_blocks * BLOCK), (report["added_bytes"], report["converted_bytes"]))
         for path, data in files.items():
             self.assertEqual([], self.bad_blocks(path, data, os.O_DIRECT))
         self.ctl("quota", "recount", top / "owners")
@@ -394,6 +412,44 @@ class Features3(StoredCase, Damage):
         self.follow_the_upgrade_steps(after)
         self.ctl("scrub", "start", self.a, "--wait", "--rate", "0", "--data-rate", "0")
         self.bed.umount("a")
+
+
+class Features4(Features3):
+    mkfs_args = ("0.4.0", "features")
+    crc32c_blocks = 0
+
+    def use_clusters(self, top):
+        """A write to a hole takes a cluster. One to a cluster that the snapshot shares leaves the snapshot as it is."""
+        image = top / "disks/image"
+        content, before = bytearray(image.read_bytes()), image.stat().st_blocks
+        for offset in (10 << 20, 20 << 20, 5000):
+            content[offset:offset + 100] = os.urandom(100)
+            overwrite(image, offset, content[offset:offset + 100])
+        self.ctl("sync", self.a)
+        self.assertEqual(64 << 10, (image.stat().st_blocks - before) * 512)
+        self.assertTrue(content == image.read_bytes())
+        for name in ("disks", "journal"):
+            self.assert_snapshot(top / name / ".snapshots/group")
+
+    def use_adopted_blocks(self, top):
+        """The heir has adopted one file, and borrows the other together with its sibling."""
+        self.assertEqual([{False}, {True}], [{extent["borrowed"] for extent in self.extents(top / "heir" / name)}
+                                             for name in ("own", "shared")])
+        files = {path: bytearray(path.read_bytes()) for path in (top / "heir").iterdir()}
+        for path, data in files.items():
+            data[5000:6000] = os.urandom(1000)
+            overwrite(path, 5000, data[5000:6000])
+        self.ctl("volume", "remove", top / "sibling", "--yes", "--wait")
+        for path, data in files.items():
+            self.assertEqual([], self.bad_blocks(path, data, os.O_DIRECT))
+
+    def use_receive_limit(self, top):
+        (large := top / "source/large").write_bytes(os.urandom(2 << 20))
+        self.refused("--receive-limit", "volume", "replicate", top / "source", top / "replica")
+        large.unlink()
+
+    def steps(self):
+        return [self.use_clusters, self.use_adopted_blocks, self.use_receive_limit, *super().steps()]
 
 
 if __name__ == "__main__":

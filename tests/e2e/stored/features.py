@@ -1,5 +1,6 @@
 """Stores checksums, holds, a schedule, quotas of owners, a rollback, replicas and interrupted transfers.
 
+From 0.4.0 on, it adds allocation clusters, adopted blocks, a group of snapshots and the settings of a replica.
 The filesystem has each of them twice, so that one test can use them both before and after `etcfsctl upgrade`.
 """
 
@@ -125,6 +126,28 @@ def create_replicas(top: Path) -> None:
     interrupt_transfer(top / "interrupted", top / "partial")
 
 
+def create_disks(top: Path) -> None:
+    """An image in clusters, with a snapshot of two volumes, and the clones of removed snapshots."""
+    etcfsctl("volume", "create", top, "disks", "--overwrite", "in-place", "--cluster-size", "64K")
+    etcfsctl("volume", "create", top, "journal")
+    for offset in (32 * MIB, 20 * MIB + BLOCK, 5000):
+        write(top / "disks/image", offset, BLOCK)
+    write(top / "journal/file", 0, 5000)
+    etcfsctl("snapshot", "create", top / "disks", "group", "--with", top / "journal")
+    write(top / "disks/image", 20 * MIB + 2 * BLOCK, BLOCK)
+
+    # One clone adopts the blocks of "own". Both keep borrowing those of "shared".
+    etcfsctl("volume", "create", top, "template")
+    for name in ("own", "shared"):
+        write(top / "template" / name, 0, 50 * BLOCK)
+    etcfsctl("snapshot", "create", top / "template", "origin")
+    for name in ("heir", "sibling"):
+        etcfsctl("volume", "clone", top / "template/.snapshots/origin", name)
+    os.unlink(top / "sibling/own")
+    etcfsctl("volume", "remove", top / "template", "--yes", "--force", "--wait")
+    etcfsctl("volume", "set", top / "replica", "--min-keep", 3, "--receive-limit", "1M")
+
+
 def mount_in_the_past(bed: testbed.Testbed, node: str, hour_s: int, *args: str) -> Path:
     """With a longer hour, the node's schedules see a date that precedes every run of the test."""
     return bed.mount_by(node, ["env", f"ETCFS_TEST_SCHEDULE_HOUR={hour_s}",
@@ -139,7 +162,7 @@ def describe_features(top: Path) -> dict[str, Any]:
                        for half in HALVES}}
 
 
-def generate(bed: testbed.Testbed, archive: Path) -> None:
+def generate(bed: testbed.Testbed, archive: Path, with_disks: bool) -> None:
     bed.start_etcd()
     bed.make_device("64M")
     bed.mkfs()
@@ -149,6 +172,8 @@ def generate(bed: testbed.Testbed, archive: Path) -> None:
         create_checksums(bed, left / half)
         for create in (create_holds, create_schedule, create_quotas, create_rollback, create_replicas):
             create(left / half)
+        if with_disks:
+            create_disks(left / half)
     bed.umount("left")
 
     # This node takes the second scheduled snapshots, and dies with a part of the user's quota.

@@ -218,7 +218,7 @@ def main() -> None:
         for mode in ("redirect", "in-place")}
     makers["metrics.txt"] = save_metrics
     if version not in ("0.1.0", "0.2.0"):
-        makers["features.tar.xz"] = features.generate
+        makers["features.tar.xz"] = functools.partial(features.generate, with_disks=version != "0.3.0")
     testbed.isolate_mounts()
     for name, make in makers.items():
         if (path := HERE / f"{version}-{name}").exists():
