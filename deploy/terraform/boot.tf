@@ -37,6 +37,9 @@ locals {
     volume_id   = aws_ebs_volume.shared.id
     device_name = local.device_name
     fencing     = var.fencing
+
+    metadata_uids = local.metadata_firewall ? var.metadata_allowed_uids : null
+
     options = merge({ ttl = "10s" }, var.daemon_options, {
       etcd       = join(",", local.etcd_endpoints)
       etcd-quota = "${var.etcd_quota}G"
@@ -55,6 +58,9 @@ locals {
     auto_compaction = !can(regex("^ *(false|f|no|n|off|disable|-|0) *$", lower(lookup(var.daemon_options, "external-compaction", "false"))))
     # A member on a new volume derives another cluster id, so it cannot vote in place of the member that it replaces.
     token = join("-", aws_ebs_volume.etcd[*].id)
+
+    allow_unsafe_etcd = local.allow_unsafe_etcd
+    metadata_uids     = local.metadata_firewall ? [] : null
   } }
 
   settings = merge({ node = local.node_settings }, local.etcd_settings)
@@ -68,6 +74,7 @@ resource "aws_s3_object" "bundle" {
   server_side_encryption = "AES256"
 
   content = jsonencode({
+    "firewall.py" = file("${path.module}/boot/firewall.py")
     "instance.py" = file("${path.module}/boot/instance.py")
     "main.py"     = file("${path.module}/boot/${each.value.role}_setup.py")
     "ca.pem"      = tls_self_signed_cert.ca.cert_pem

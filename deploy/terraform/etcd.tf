@@ -9,6 +9,11 @@ resource "aws_network_interface" "etcd" {
 
   lifecycle {
     ignore_changes = [private_ips]
+
+    precondition {
+      condition     = var.etcd_archive != null || local.allow_unsafe_etcd
+      error_message = "Set etcd_archive to the package etcfs-etcd. Debian's etcd can return stale reads or lose commits; allow_unsafe_etcd accepts it for a trial."
+    }
   }
 }
 
@@ -91,7 +96,7 @@ resource "aws_volume_attachment" "etcd" {
 }
 
 locals {
-  etcd_memory_gib = 3 * var.etcd_quota + 1 # See docs/sizing.md.
+  etcd_memory_gib = 3 * var.etcd_quota + 2 # The database as in docs/sizing.md, 1 GiB for the log, and 1 GiB for the system.
   # A member keeps its type until it is replaced. A data source that named the instances would wait for the apply.
   etcd_member_types = aws_instance.etcd[*].instance_type
 }
@@ -108,5 +113,12 @@ check "etcd_has_enough_memory" {
       type.memory_size >= 1024 * local.etcd_memory_gib
     ])
     error_message = "With etcd_quota = ${var.etcd_quota}, each etcd member needs ${local.etcd_memory_gib} GiB of memory, or all mounts hang before the quota stops new files. Choose such an etcd_instance_type, and replace smaller members one at a time."
+  }
+}
+
+check "etcd_is_safe" {
+  assert {
+    condition     = var.etcd_archive != null || !local.allow_unsafe_etcd
+    error_message = "The members run Debian's etcd, which can return stale reads or lose commits. Set etcd_archive to the package etcfs-etcd, and run `etcfs-boot etcd` on one member at a time."
   }
 }

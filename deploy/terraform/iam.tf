@@ -1,12 +1,17 @@
 resource "aws_iam_role" "this" {
   for_each    = local.roles
   name_prefix = "${var.name}-${each.key}-"
+  description = "EtcFS ${each.key} instances"
   tags        = var.tags
 
   assume_role_policy = jsonencode({
     Version   = "2012-10-17"
     Statement = [{ Effect = "Allow", Action = "sts:AssumeRole", Principal = { Service = "ec2.amazonaws.com" } }]
   })
+
+  lifecycle {
+    ignore_changes = [description] # See local.predates_safe_defaults.
+  }
 }
 
 resource "aws_iam_instance_profile" "this" {

@@ -13,6 +13,14 @@ locals {
   volume_tags = merge(var.tags, { "etcfs:filesystem" = var.filesystem })
 }
 
+locals {
+  # Up to release 0.4, the module gave its roles no description. Such a cluster keeps the defaults that it began with:
+  # its applications may use the role, and a new etcd would arrive with any reboot.
+  predates_safe_defaults = coalesce(aws_iam_role.this["node"].description, "none") == "none"
+  metadata_firewall      = coalesce(var.metadata_firewall, !local.predates_safe_defaults)
+  allow_unsafe_etcd      = coalesce(var.allow_unsafe_etcd, local.predates_safe_defaults)
+}
+
 data "aws_region" "current" {}
 
 data "aws_partition" "current" {}

@@ -45,7 +45,7 @@ variable "package" {
 }
 
 variable "etcd_archive" {
-  description = "Local path and checksum of the package etcfs-etcd (.deb), or of an etcd release (etcd-VERSION-linux-amd64.tar.gz). The default is Debian's etcd, which is only fit for a trial."
+  description = "Local path and checksum of the package etcfs-etcd (.deb), or of an etcd release (etcd-VERSION-linux-amd64.tar.gz). It is required unless allow_unsafe_etcd is on."
   type        = object({ path = string, sha256 = string })
   default     = null
 
@@ -58,6 +58,12 @@ variable "etcd_archive" {
     condition     = !try(fileexists(var.etcd_archive.path), false) || try(filesha256(var.etcd_archive.path) == lower(var.etcd_archive.sha256), false)
     error_message = "etcd_archive.sha256 is not the SHA-256 checksum of etcd_archive.path."
   }
+}
+
+variable "allow_unsafe_etcd" {
+  description = "Whether to accept an etcd that can lose commits, and to install Debian's without etcd_archive. The default is false, but true for a cluster that release 0.4 or earlier has created."
+  type        = bool
+  default     = null
 }
 
 variable "node_count" {
@@ -198,7 +204,7 @@ variable "node_instance_type" {
 }
 
 variable "etcd_instance_type" {
-  description = "Type of new etcd members: x86-64 on the Nitro System, with 3 GiB of memory per GiB of etcd_quota, and 1 GiB more."
+  description = "Type of new etcd members: x86-64 on the Nitro System, with 3 GiB of memory per GiB of etcd_quota, and 2 GiB more."
   type        = string
   default     = "r6i.large"
   nullable    = false
@@ -245,6 +251,24 @@ variable "egress_cidrs" {
   validation {
     condition     = length(var.egress_cidrs) > 0 && alltrue([for cidr in var.egress_cidrs : can(cidrnetmask(cidr))])
     error_message = "egress_cidrs must list at least one IPv4 range, such as 10.0.0.0/16."
+  }
+}
+
+variable "metadata_firewall" {
+  description = "Whether only root and metadata_allowed_uids may use the instance metadata service. The default is true, but false for a cluster that release 0.4 or earlier has created."
+  type        = bool
+  default     = null
+}
+
+variable "metadata_allowed_uids" {
+  description = "Users of the nodes that may use the instance metadata service besides root. They can get the node's key for etcd."
+  type        = list(number)
+  default     = []
+  nullable    = false
+
+  validation {
+    condition     = alltrue([for uid in var.metadata_allowed_uids : try(uid >= 0 && uid < 4294967295 && floor(uid) == uid, false)])
+    error_message = "metadata_allowed_uids must list numeric user ids."
   }
 }
 

@@ -1,6 +1,6 @@
 # What deploy/ ships and can be tried without its surroundings.
 find_package(Python3 REQUIRED COMPONENTS Interpreter)
-foreach(name ebs_force_detach etcd_commands fetch_etcd node_setup)
+foreach(name ebs_force_detach etcd_commands etcd_setup fetch_etcd metadata_firewall node_setup)
   add_test(NAME deploy.${name} COMMAND Python3::Interpreter ${CMAKE_CURRENT_SOURCE_DIR}/test_${name}.py)
   set_tests_properties(deploy.${name} PROPERTIES TIMEOUT 60)
 endforeach()

@@ -17,7 +17,7 @@ sys.dont_write_bytecode = True
 sys.path.append(str(REPO / "deploy/terraform/boot"))
 import etcd_setup  # noqa: E402
 
-VERSION = tuple(map(int, re.search(r"Version: (\d+)\.(\d+)", run(["etcd", "--version"]).stdout).groups()))
+VERSION = etcd_setup.version_of(pathlib.Path("etcd"))
 
 
 class EtcdCommands(unittest.TestCase):
@@ -31,7 +31,7 @@ class EtcdCommands(unittest.TestCase):
             member = etcd_setup.Member({"volume_id": "vol-1", "restored": False, "member": "etcd0", "token": "t",
                                         "addresses": {"etcd0": "127.0.0.1"}, "quota_bytes": 4 << 30,
                                         "auto_compaction": compacts})
-            flags = [f"--{flag}={value}" for flag, value in member._flags().items()]
+            flags = [f"--{flag}={value}" for flag, value in member._flags(VERSION).items()]
             self.assert_accepted(*flags)
             self.assertEqual([flag for flag in flags if "compaction" in flag],
                              ["--auto-compaction-retention=5m"] * compacts)

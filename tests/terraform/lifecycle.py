@@ -62,6 +62,13 @@ class Deployment:
     def outputs(self):
         return json.loads(self._file.with_name("terraform.tfstate").read_text())["outputs"]["cluster"]["value"]
 
+    def setting(self, name):
+        """Its value in each bundle that has it, by role."""
+        state = json.loads(self._file.with_name("terraform.tfstate").read_text())
+        bundles, = (resource["instances"] for resource in state["resources"] if resource["name"] == "bundle")
+        settings = [json.loads(json.loads(bundle["attributes"]["content"])["settings.json"]) for bundle in bundles]
+        return {one["role"]: one[name] for one in settings if name in one}
+
     def instance(self, entry):
         return self.ec2.describe_instances(InstanceIds=[entry["instance_id"]])["Reservations"][0]["Instances"][0]
 
@@ -70,6 +77,8 @@ def create(deployment):
     deployment.apply()
     expect(deployment.apply(), {}, "a second apply changes nothing")
     expect(deployment.warnings, [], "the defaults cause no warning")
+    expect([deployment.setting(name) for name in ("metadata_uids", "allow_unsafe_etcd")],
+           [{"node": [], "etcd": []}, {"etcd": False}], "a new cluster has the firewall, and needs a safe etcd")
     roles = {group: role for role, group in deployment.outputs()["security_group_ids"].items()}
     rules = {(roles[group["GroupId"]], rule["FromPort"], rule["ToPort"], roles.get(source.get("GroupId")))
              for group in deployment.ec2.describe_security_groups(GroupIds=list(roles))["SecurityGroups"]
@@ -89,6 +98,7 @@ def reject_losses(deployment):
         deployment.expect_rejected(what, "prevent_destroy", *arguments, **changes)
     deployment.expect_rejected("another zone", "subnet_id must stay", subnet_id=deployment.subnets[2],
                                etcd_subnet_ids=deployment.subnets[:1] * 3)
+    deployment.expect_rejected("Debian's etcd", "Set etcd_archive", etcd_archive=None)
     deployment.expect_rejected("a Xen instance", "node_instance_type must be", node_instance_type="m4.large")
 
 
@@ -138,7 +148,8 @@ def destroy_and_restore(deployment):
 
 
 def test(home):
-    deployment = Deployment(home, package=software(home / "deploy/terraform/tests/placeholder.deb"))
+    placeholder = software(home / "deploy/terraform/tests/placeholder.deb")
+    deployment = Deployment(home, package=placeholder, etcd_archive=placeholder)
     create(deployment)
     reject_losses(deployment)
     change(deployment, home)
@@ -148,7 +159,8 @@ def test(home):
 def export(home, directory):
     """Deploys etcfs.deb and etcd.tar.gz from `directory`, and saves there what AWS would give the instances."""
     deployment = Deployment(home, package=software(directory / "etcfs.deb"), mountpoint=f"/mnt/{ODD_TEXT}",
-                            etcd_archive=software(directory / "etcd.tar.gz"),
+                            etcd_archive=software(directory / "etcd.tar.gz"), allow_unsafe_etcd=True,
+                            metadata_firewall=False,  # The guests' mirror has no nftables.
                             daemon_options={"power-saving": True, "ttl": "30s"})  # etcd is slow under emulation.
     deployment.apply()
     cluster = {**deployment.outputs(), "mountpoint": deployment.inputs["mountpoint"]}

@@ -41,7 +41,8 @@ def basic(home):
         "region": REGION, "availability_zone": f"{REGION}a", "ssh_public_key_file": "~/key.pub",
         "restore": {"snapshot_id": "snap-3",
                     "etcd": [{"snapshot_id": f"snap-{i}", "address": f"10.0.1.1{i}"} for i in range(3)]},
-        "package": lifecycle.software(home / "deploy/terraform/tests/placeholder.deb")}))
+        **dict.fromkeys(("package", "etcd_archive"),
+                        lifecycle.software(home / "deploy/terraform/tests/placeholder.deb"))}))
     workspace.run("plan", "-out=plan")
     changes = json.loads(workspace.run("show", "-json", "plan"))["resource_changes"]
     expect([item["change"]["after"]["ami"] for item in changes if item["type"] == "aws_instance"], [image] * 5,
@@ -68,7 +69,7 @@ def eks(home):
            "etcd has its own volumes")
     etcd, = objects["StatefulSet"]["spec"]["template"]["spec"]["containers"]
     expect((etcd["resources"]["requests"]["memory"], f"--quota-backend-bytes={2 << 30}" in etcd["command"]),
-           ("7Gi", True), "etcd requests the memory for its quota")
+           ("8Gi", True), "etcd requests the memory for its quota")
     expect(set(re.findall(r"--handover-wait=\S+", rendered)), {"--handover-wait=15s"},
            "a mount pod unmounts within the 30 s of a node's shutdown")
     expect(objects["StorageClass"]["metadata"]["name"], plan["output_changes"]["storage_class"]["after"],

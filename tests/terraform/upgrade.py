@@ -1,4 +1,4 @@
-"""Applies the module of the last release, and then this one in its place."""
+"""Applies the module of an earlier release, and then this one in its place."""
 
 import base64
 import json
@@ -34,8 +34,21 @@ def upgrade(deployment):
     expect(mock_aws.modifications, [], "it modifies no volume in EC2")
     expect([deletion_hours(volume) for volume in volumes_in_state(deployment)], [24] * 4,
            "existing volumes get the time for their final snapshots")
-    expect({"needs 13 GiB of memory" in warning for warning in deployment.warnings}, {True},
-           "the members that keep their smaller type cause a warning")
+    expect({warning.partition(",")[0] for warning in deployment.warnings},
+           {"With etcd_quota = 4", "The members run Debian's etcd"},
+           "the members keep their smaller type and their etcd, which causes warnings")
+
+
+def adopt_safe_defaults(deployment):
+    def settings():
+        return [deployment.setting(name) for name in ("metadata_uids", "allow_unsafe_etcd")]
+
+    expect(deployment.apply(), {}, "a second apply changes nothing")
+    expect(settings(), [{"node": None, "etcd": None}, {"etcd": True}], "an existing cluster gets no firewall")
+    changes = deployment.apply(metadata_firewall=True, metadata_allowed_uids=[1000], allow_unsafe_etcd=False,
+                               etcd_archive=deployment.inputs["package"])
+    expect({name.partition(".")[0] for name in changes}, {"aws_s3_object"}, "opting in touches no instance")
+    expect(settings(), [{"node": [1000], "etcd": []}, {"etcd": False}], "only the nodes get the allow-list")
 
 
 def turn_final_snapshots_off(deployment):
@@ -59,4 +72,5 @@ def test(home):
     shutil.rmtree(module)
     shutil.copytree(home.parent / "deploy/terraform", module, ignore=shutil.ignore_patterns(".terraform*"))
     upgrade(deployment)
+    adopt_safe_defaults(deployment)
     turn_final_snapshots_off(deployment)

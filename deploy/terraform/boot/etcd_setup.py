@@ -1,9 +1,11 @@
 """Installs etcd, mounts the member's data volume and starts the member."""
 
 import argparse
+import re
 import time
 from pathlib import Path
 
+import firewall
 import instance
 from instance import Settings, SetupError, run, say
 
@@ -14,6 +16,7 @@ DATA = MOUNTPOINT / "data"
 JOINED = MOUNTPOINT / "joined"  # Exists if the member was added to a running cluster.
 SERVICE = "etcfs-etcd.service"
 QUORUM_WAIT_S = 300  # A member replies only after it has loaded or copied its data.
+FIRST_SAFE_PATCH = {(3, 4): 42, (3, 5): 28, (3, 6): 9}  # As in docs/runbooks/etcd.md.
 UNIT = """[Unit]
 Description=etcd for EtcFS
 Wants=network-online.target
@@ -44,6 +47,28 @@ def unpack(archive: Path, directory: Path) -> None:
     run("ln", "-sf", "usr/libexec/etcfs-etcd/etcd", directory / "etcd")
 
 
+def version_of(program: Path) -> tuple[int, ...]:
+    text = run(program, "--version")
+    if not (found := re.search(r"etcd Version: (\d+)\.(\d+)\.(\d+)", text)):
+        raise SetupError(f"{program} is not etcd; its version is: {text}")
+    return tuple(map(int, found.groups()))
+
+
+def require_safe(version: tuple[int, ...]) -> None:
+    if version < (3, 4) or version[2] < FIRST_SAFE_PATCH.get((version[0], version[1]), 0):
+        raise SetupError(f"etcd {'.'.join(map(str, version))} can return stale reads or lose commits: set etcd_archive "
+                         "to the package etcfs-etcd, or allow_unsafe_etcd for a trial")
+
+
+def corruption_check(version: tuple[int, ...]) -> dict[str, str]:
+    """Comparing the hashes of compactions costs nothing, but early versions of 3.5 lack it or raise false alarms."""
+    if version >= (3, 6):
+        return {"feature-gates": "CompactHashCheck=true"}
+    if version >= (3, 5, FIRST_SAFE_PATCH[3, 5]):
+        return {"experimental-compact-hash-check-enabled": "true"}
+    return {"experimental-corrupt-check-time": "12h"}
+
+
 class Member:
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
@@ -53,7 +78,10 @@ class Member:
         self._peer_urls = {name: f"https://{address}:2380" for name, address in settings["addresses"].items()}
 
     def set_up(self, rejoin: bool) -> None:
+        firewall.apply(self._settings["metadata_uids"])
         program = self._install()
+        if not self._settings["allow_unsafe_etcd"]:
+            require_safe(version_of(program))
         if instance.attempt("id", "etcd").returncode != 0:
             run("useradd", "--system", "--shell", "/usr/sbin/nologin", "etcd")
         instance.install_credentials(CREDENTIALS, "etcd")
@@ -126,7 +154,7 @@ class Member:
             say(f"the previous data is now in {DATA.rename(f'{DATA}.{time.time():.0f}')}")
         instance.etcdctl(others, "member", "add", self._name, f"--peer-urls={self._peer_urls[self._name]}")
 
-    def _flags(self) -> dict[str, object]:
+    def _flags(self, version: tuple[int, ...]) -> dict[str, object]:
         tls = {"client-cert-auth": "true", "trusted-ca-file": CREDENTIALS / "ca.pem",
                "cert-file": CREDENTIALS / "cert.pem", "key-file": CREDENTIALS / "key.pem"}
         return {
@@ -141,6 +169,8 @@ class Member:
             "initial-cluster-state": "existing" if JOINED.exists() else "new",
             "quota-backend-bytes": self._settings["quota_bytes"],
             **({"auto-compaction-retention": "5m"} if self._settings["auto_compaction"] else {}),
+            "snapshot-count": 10000,  # etcd keeps so many entries of its log, and 5,000 more, in memory.
+            **corruption_check(version),
             "pre-vote": "true",
             "enable-grpc-gateway": "false",
             "peer-cert-allowed-cn": "etcd",
@@ -149,7 +179,7 @@ class Member:
         }
 
     def _start(self, program: Path) -> None:
-        flags = " \\\n  ".join(f"--{flag}={value}" for flag, value in self._flags().items())
+        flags = " \\\n  ".join(f"--{flag}={value}" for flag, value in self._flags(version_of(program)).items())
         unit = UNIT.format(mountpoint=MOUNTPOINT, program=program, flags=flags)
         instance.write(instance.UNITS / SERVICE, unit)
         inputs = unit + Path("cert.pem").read_text()

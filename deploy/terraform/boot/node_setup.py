@@ -5,6 +5,7 @@ import base64
 import json
 from pathlib import Path
 
+import firewall
 import instance
 from instance import Settings, SetupError, run, say
 
@@ -26,6 +27,7 @@ class Node:
         self._service = f"etcfs@{self._fs}.service"
 
     def set_up(self) -> None:
+        firewall.apply(self._settings["metadata_uids"])
         self._install()
         self._make_mountpoint()
         self._configure()

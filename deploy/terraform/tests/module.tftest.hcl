@@ -19,6 +19,7 @@ mock_provider "aws" {
 variables {
   subnet_id           = "subnet-1"
   package             = { path = "tests/placeholder.deb", sha256 = "30c363a567445fb6c37bc0559cb7948c5f2268530b2eceb22f683c0c04dca693" }
+  etcd_archive        = { path = "tests/placeholder.deb", sha256 = "30c363a567445fb6c37bc0559cb7948c5f2268530b2eceb22f683c0c04dca693" }
   deletion_protection = false
 }
 
@@ -59,9 +60,34 @@ run "more_bad_values" {
     etcd_quota     = 0
     mountpoint     = "/mnt/data\n"
     daemon_options = { "ttl = 1\nfs" = "other" }
+
+    metadata_allowed_uids = [1000, -1]
   }
 
-  expect_failures = [var.node_count, var.volume_size, var.etcd_quota, var.mountpoint, var.daemon_options]
+  expect_failures = [
+    var.node_count, var.volume_size, var.etcd_quota, var.mountpoint, var.daemon_options, var.metadata_allowed_uids,
+  ]
+}
+
+run "no_etcd_archive" {
+  command = plan
+
+  variables {
+    etcd_archive = null
+  }
+
+  expect_failures = [aws_network_interface.etcd]
+}
+
+run "trial_with_the_etcd_of_debian" {
+  command = plan
+
+  variables {
+    etcd_archive      = null
+    allow_unsafe_etcd = true
+  }
+
+  expect_failures = [check.etcd_is_safe]
 }
 
 run "ports_that_the_security_groups_would_block" {
@@ -204,19 +230,11 @@ run "external_compaction" {
   }
 }
 
-run "largest_quota_for_16_gib" {
-  command = plan
-
-  variables {
-    etcd_quota = 5
-  }
-}
-
 run "too_little_memory" {
   command = plan
 
   variables {
-    etcd_quota = 6
+    etcd_quota = 5
   }
 
   expect_failures = [check.etcd_has_enough_memory]

@@ -24,10 +24,13 @@ module "etcfs" {
   subnet_id              = aws_route_table_association.private.subnet_id # Waits for the route to the NAT gateway.
   package                = var.package
   etcd_archive           = var.etcd_archive
+  allow_unsafe_etcd      = var.allow_unsafe_etcd
   node_count             = var.node_count
   volume_size            = var.volume_size
   fencing                = var.fencing
   daemon_options         = var.daemon_options
+  metadata_firewall      = var.metadata_firewall
+  metadata_allowed_uids  = var.metadata_allowed_uids
   deletion_protection    = var.deletion_protection
   restore                = var.restore
   key_name               = aws_key_pair.admin.key_name

@@ -14,7 +14,7 @@ variable "package" {
 }
 
 variable "etcd_archive" {
-  description = "Local path and checksum of an etcd release. The default is Debian's etcd."
+  description = "Local path and checksum of the package etcfs-etcd, or of an etcd release."
   type        = object({ path = string, sha256 = string })
   default     = null
 }
@@ -48,6 +48,24 @@ variable "fencing" {
 variable "daemon_options" {
   description = "More keys of the daemon's configuration file."
   type        = map(string)
+  default     = null
+}
+
+variable "allow_unsafe_etcd" {
+  description = "Whether to accept an etcd that can lose commits."
+  type        = bool
+  default     = null
+}
+
+variable "metadata_firewall" {
+  description = "Whether to limit the instance metadata service to root and metadata_allowed_uids."
+  type        = bool
+  default     = null
+}
+
+variable "metadata_allowed_uids" {
+  description = "More users of the nodes that may use the instance metadata service."
+  type        = list(number)
   default     = null
 }
 

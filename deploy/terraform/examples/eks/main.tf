@@ -26,7 +26,7 @@ data "aws_ec2_instance_type" "node" {
 locals {
   node_type = aws_eks_node_group.this.instance_types[0] # A data source that named the group would wait for the apply.
   # What a member needs at the chart's default quota. On a smaller node, that request would leave it Pending.
-  etcd_requests = data.aws_ec2_instance_type.node.memory_size >= 16384 ? { memory = "7Gi" } : {}
+  etcd_requests = data.aws_ec2_instance_type.node.memory_size >= 16384 ? { memory = "8Gi" } : {}
 }
 
 resource "helm_release" "etcfs" {
