@@ -102,6 +102,7 @@ void add_mkfs(CLI::App& app, Parsed& p) {
   sub->add_flag("--no-features", p.mkfs.no_features,
                 "Leave all features off, so that release 0.1 can mount it");
   sub->add_flag("--no-checksums", p.mkfs.no_checksums, "Store no checksums of file data");
+  sub->add_flag("--prefer-pr", p.mkfs.prefer_pr, "Record that nodes should use fence-agent=pr");
   sub->add_flag("--foreign", p.mkfs.foreign,
                 "With --force: also a filesystem that this etcd does not know. Nobody must have it "
                 "mounted");

@@ -18,6 +18,7 @@ struct MkfsOptions {
   meta::Overwrite overwrite = meta::Overwrite::kRedirect;
   bool no_features = false;  // nodes of release 0.1 can mount it
   bool no_checksums = false;
+  bool prefer_pr = false;
   std::string uuid;  // 16 bytes; empty: a random one
   bool force = false;
   bool foreign = false;                 // also what this etcd does not know

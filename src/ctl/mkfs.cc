@@ -19,6 +19,7 @@
 #include "ctl/mkfs_etcd.h"
 #include "ctl/output.h"
 #include "input/advice.h"
+#include "meta/schema/compatible_features.h"
 #include "meta/schema/features.h"
 #include "meta/schema/overwrite.h"
 
@@ -191,6 +192,7 @@ class Mkfs {
     super_.overwrite = o_.overwrite;
     super_.incompatible_features = o_.no_features ? 0 : meta::kKnownFeatures;
     if (o_.no_checksums) super_.incompatible_features &= ~meta::kFeatureChecksums;
+    super_.compatible_features = o_.prefer_pr ? meta::kPrefersReservations : 0;
     super_.created = rt::Runtime::current().wall_now();
     super_.uuid = o_.uuid;
     while (super_.uuid.size() < 16) {

@@ -10,6 +10,7 @@
 #include "ctl/output.h"
 #include "ctl/overview.h"
 #include "ctl/scrub/integrity.h"
+#include "meta/schema/compatible_features.h"
 #include "meta/schema/features.h"
 #include "meta/schema/overwrite.h"
 #include "meta/schema/repair_mark.h"
@@ -43,6 +44,7 @@ std::string status_json(const Context& context, const Overview& o,
       .field("format_version", std::uint64_t{o.super.format_version})
       .field("created", utc(o.super.created))
       .field("overwrite", overwrite_name(o.super.overwrite))
+      .field("prefers_pr", (o.super.compatible_features & meta::kPrefersReservations) != 0)
       .field("device_bytes", o.super.device_blocks * kBlockBytes)
       .field("arena_bytes", o.super.arena_blocks * kBlockBytes)
       .field("arenas", o.space.arenas)

@@ -224,6 +224,33 @@ class Templates(ChartTest):
         self.assertEqual(disks["metadata"]["annotations"], {"cdi.kubevirt.io/clone-strategy": "csi-clone",
                                                             "storageclass.kubevirt.io/is-default-virt-class": "false"})
 
+    def mkfs_job(self, values):
+        """Its spec, its pod's affinity and its variables."""
+        job, = (o["spec"] for name, o in self.render({"mkfs": {"enabled": True}} | values).items() if "-mkfs-" in name)
+        pod = job["template"]["spec"]
+        return job, pod.get("affinity", {}), {v["name"]: v["value"] for v in pod["containers"][0]["env"]}
+
+    def test_two_pods_on_different_nodes_choose_the_fence_agent(self):
+        zone = {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": []}}
+        job, affinity, variables = self.mkfs_job({"nodeAffinity": zone})
+        self.assertEqual((job["completionMode"], job["completions"], job["parallelism"], variables["QUALIFY"]),
+                         ("Indexed", 2, 2, "yes"))
+        self.assertEqual(affinity, {"nodeAffinity": zone, "podAntiAffinity": {
+            "requiredDuringSchedulingIgnoredDuringExecution": [{
+                "topologyKey": "kubernetes.io/hostname",
+                "labelSelector": {"matchLabels": job["template"]["metadata"]["labels"]}}]}})
+        for agent in ("none", "pr"):
+            job, affinity, variables = self.mkfs_job({"mount": {"fenceAgent": agent}})
+            self.assertEqual((job.get("completions"), affinity, variables["QUALIFY"]), (None, {}, ""))
+
+    def test_mkfs_accepts_an_open_etcd_only_on_request(self):
+        for etcd, insecure in (({}, ""), ({"allowInsecure": True}, ""), ({"endpoints": ["e"], "clientSecret": "s"}, ""),
+                               ({"endpoints": ["e"], "allowInsecure": True}, "yes")):
+            self.assertEqual(self.mkfs_job({"etcd": etcd})[2]["INSECURE_ETCD"], insecure)
+
+    def test_no_default_selects_the_timer_for_in_place_files(self):
+        self.assertNotIn("--longest-request", json.dumps(pods(self.render(EVERYTHING))))
+
     def test_smallest_release(self):
         objects = self.render({"etcd": {"endpoints": ["e"], "clientSecret": "s"}, "controller": {"enabled": False},
                                "storageClass": {"create": False}})
@@ -369,6 +396,57 @@ class Scripts(ChartTest):
         run(*self.commands["mkfs"], *connection, env=self.env)
         self.assertEqual(mount.communicate(timeout=60)[0], "a  $b\n")
         self.assertEqual((self.dir / "host").stat().st_mode & 0o777, 0o700)
+
+    def daemon_options(self, connection, *options, mounted=False):
+        """What the mount script passes on. /proc is a mount point that every host has."""
+        command = [word.replace('" $MOUNTPOINT "', '" /proc "') if mounted else word for word in self.commands["mount"]]
+        (self.dir / "host").mkdir(exist_ok=True)
+        return run(*command, *connection, "--", "echo", *options, env=self.env).split()
+
+    def run_job(self, connection, verdict, status=0, index=0):
+        """Runs one pod of the mkfs Job, on a disk with reservations whose test ends as given."""
+        (self.dir / "etcfsctl").write_text(f"""#!/bin/sh
+            case $1 in
+              reservations) echo '{{"supported": true}}' ;;
+              qualify) echo '{json.dumps({"fence_agent": verdict})}'; exit {status} ;;
+              *) exec {bin_dir()}/etcfsctl "$@" ;;
+            esac""")
+        (self.dir / "etcfsctl").chmod(0o755)
+        return run(*self.commands["mkfs"], *connection, env=self.env | {
+            "PATH": f"{self.dir}:{self.env['PATH']}", "QUALIFY": "yes", "JOB_COMPLETION_INDEX": str(index)})
+
+    def test_auto_follows_the_verdict_that_mkfs_has_recorded(self):
+        etcd = self.start_etcd()
+        for name, verdict, status, agent in (("a", "pr", 0, "pr"), ("b", "none", 0, "none"), ("c", None, 3, "none")):
+            with self.subTest(verdict):
+                self.disk.write_bytes(b"")
+                os.truncate(self.disk, 128 << 20)
+                connection, expected = [*etcd, f"--fs={name}"], ["x", f"--fence-agent={agent}", "y"]
+                self.run_job(connection, verdict, status)
+                self.assertEqual(self.daemon_options(connection, "x", "--fence-agent=auto", "y"), expected)
+                self.assertEqual(self.daemon_options([], "x", "--fence-agent=auto", "y", mounted=True), expected)
+                self.assertEqual(self.daemon_options(connection, "--fence-agent=command:/a"),
+                                 ["--fence-agent=command:/a"])
+
+    def test_an_existing_filesystem_gets_no_agent_by_an_upgrade(self):
+        connection = [*self.start_etcd(), "--fs=a"]
+        run(bin_dir() / "etcfsctl", "mkfs", *connection, "--device", self.disk)
+        self.assertIn("nothing was changed", self.run_job(connection, "pr"))
+        for mounted in (True, False):
+            self.assertEqual(self.daemon_options(connection, "--fence-agent=auto", mounted=mounted),
+                             ["--fence-agent=none"])
+
+    def test_only_the_first_pod_formats_and_only_a_suitable_disk(self):
+        connection = [*self.start_etcd(), "--fs=a"]
+        self.assertIn("first pod formats", self.run_job(connection, "pr", index=1))
+        with self.assertRaisesRegex(Failed, "unsuitable"):
+            self.run_job(connection, None, status=1)
+        self.assertFalse(any(self.identity()))
+
+    def test_a_disk_without_reservations_needs_no_second_pod(self):
+        connection = [*self.start_etcd(), "--fs=a"]
+        self.assertNotIn("verdict", run(*self.commands["mkfs"], *connection, env=self.env | {"QUALIFY": "yes"}))
+        self.assertEqual(self.daemon_options(connection, "--fence-agent=auto"), ["--fence-agent=none"])
 
     def test_a_takeover_does_not_wait(self):
         output = run(*self.commands["mount"], "--", "echo", "started", env=self.env | {"MOUNTPOINT": "/proc"})

@@ -85,8 +85,13 @@ class Etcd(ChartTest):
                               ({"image": "10.3.7.1:5000/etcfs:0.3.7"}, old),
                               ({"image": "own:3.7.0", "version": "3.5"}, old)):
             with self.subTest(bundled):
-                self.assertEqual([word for word in self.command(**bundled) if re.search("experimental|-san-", word)],
-                                 [flag])
+                self.assertEqual([word for word in self.command(**bundled) if "-san-" in word], [flag])
+        for version, flags in (("3.4.42", ["--experimental-corrupt-check-time=12h", old]),
+                               ("3.5", ["--experimental-compact-hash-check-enabled", old]),
+                               ("3.6", ["--feature-gates=CompactHashCheck=true", old]),
+                               ("3.7", ["--feature-gates=CompactHashCheck=true", new])):
+            self.assertEqual([word for word in self.command(version=version)
+                              if re.search("experimental|[cC]heck|-san-", word)], flags)
 
     def test_the_default_version_is_that_of_the_image(self):
         self.assertEqual(re.search(r'default "(3\.\d+)"', (CHART / "templates/etcd.yaml").read_text())[1],
@@ -107,13 +112,13 @@ class Etcd(ChartTest):
         chart = shutil.copytree(CHART, self.dir / "chart")  # `helm template` omits the notes
         (chart / "templates/NOTES.txt").rename(chart / "notes")
         (chart / "templates/notes.yaml").write_text('notes: {{ tpl (.Files.Get "notes") . | toJson }}')
-        for resources, warns in (({}, True), (None, True), ({"requests": {"memory": "6Gi"}}, True),
-                                 ({"requests": {"memory": "7Gi"}}, False), ({"requests": {"memory": "7168Mi"}}, False),
+        for resources, warns in (({}, True), (None, True), ({"requests": {"memory": "7Gi"}}, True),
+                                 ({"requests": {"memory": "8Gi"}}, False), ({"requests": {"memory": "8192Mi"}}, False),
                                  ({"requests": {"memory": 8 << 30}}, False),
                                  ({"requests": None, "limits": {"memory": "8Gi"}}, False)):
             with self.subTest(resources):
                 text = self.helm("template", "a", chart, values=DISK | {"etcd": {"bundled": {"resources": resources}}})
-                self.assertEqual("requests.memory=7Gi" in text, warns)
+                self.assertEqual("requests.memory=8Gi" in text, warns)
 
 
 if __name__ == "__main__":

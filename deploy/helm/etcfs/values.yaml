@@ -68,12 +68,13 @@ etcd:
     nodeSelector: {}
     tolerations: []
     priorityClassName: system-cluster-critical
-    resources: # for a trial; a full database needs 3 GiB of memory per GiB of quotaGiB, and 1 GiB more
+    resources: # for a trial; a full database needs 3 GiB of memory per GiB of quotaGiB, and 2 GiB more
       requests: {cpu: 100m, memory: 256Mi}
 
 mount:
   ttl: 15s # longer than the daemon's default, so that kubelet can restart a container within it
-  fenceAgent: none # pr or command:PATH; see docs/runbooks/fencing.md
+  # auto: pr if the disk has qualified when the mkfs Job formatted it, and else none.
+  fenceAgent: auto # or none, pr, command:PATH; see docs/runbooks/fencing.md
   handoverWaitSeconds: 60 # how long a terminating pod keeps serving while it waits for its replacement
   peerChannel: # direct connections between the nodes, which make shared work faster
     enabled: true

@@ -40,7 +40,8 @@ def credentials(release: Release) -> None:
 
 def mkfs_output(release: Release, phase: str) -> str:
     def ended() -> list[Any]:
-        return [pod for pod in release.pods("mkfs") if pod["status"]["phase"] in ("Succeeded", "Failed")]
+        return [pod for pod in release.pods("mkfs") if pod["status"]["phase"] in ("Succeeded", "Failed")
+                and pod["metadata"]["annotations"]["batch.kubernetes.io/job-completion-index"] == "0"]
 
     pod = wait_for("the mkfs Job", ended, 180)[0]
     output = run("kubectl", "logs", api.name_of(pod))

@@ -77,6 +77,13 @@ spec:
             - --initial-cluster-state={{ $etcd.initialClusterState }}
             - --quota-backend-bytes={{ mul .Values.etcd.quotaGiB 1073741824 }}
             - --snapshot-count=10000
+            {{- if semverCompare "<3.5" $version }}
+            - --experimental-corrupt-check-time=12h
+            {{- else if semverCompare "<3.6" $version }}
+            - --experimental-compact-hash-check-enabled
+            {{- else }}
+            - --feature-gates=CompactHashCheck=true
+            {{- end }}
             - --enable-grpc-gateway=false
             {{- range list "" "peer-" }}
             - --{{ . }}client-cert-auth

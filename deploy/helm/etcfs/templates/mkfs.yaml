@@ -1,5 +1,14 @@
+{{- /* Empty unless two pods test the disk, to choose the fence agent. */}}
+{{- define "etcfs.qualifies" }}{{ if eq .Values.mount.fenceAgent "auto" }}yes{{ end }}{{ end }}
+
 {{- define "etcfs.mkfsPod" -}}
-{{ include "etcfs.onDiskNodes" . }}
+{{- $placement := include "etcfs.onDiskNodes" . | fromYaml }}
+{{- if include "etcfs.qualifies" . }}
+  {{- /* Ended pods do not count, so with a single node the second pod runs after the first. */}}
+  {{- $apart := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (include "etcfs.selector" (list . "mkfs") | fromYaml)) }}
+  {{- $_ := merge $placement (dict "affinity" (dict "podAntiAffinity" (dict "requiredDuringSchedulingIgnoredDuringExecution" (list $apart)))) }}
+{{- end }}
+{{- toYaml $placement }}
 serviceAccountName: {{ .Release.Name }}-mkfs
 automountServiceAccountToken: false
 restartPolicy: Never
@@ -18,6 +27,8 @@ containers:
       - {name: DEVICE, value: {{ include "etcfs.literal" (include "etcfs.devicePath" .) }}}
       - {name: OVERWRITE, value: {{ .Values.mkfs.overwrite }}}
       - {name: ARENA_SIZE, value: {{ quote .Values.mkfs.arenaSize }}}
+      - {name: QUALIFY, value: {{ include "etcfs.qualifies" . | quote }}}
+      - {name: INSECURE_ETCD, value: {{ ternary "yes" "" (and (not (empty .Values.etcd.endpoints)) (not (empty .Values.etcd.allowInsecure))) | quote }}}
     # mkfs reads the disk's persistent reservations to see whether other hosts use it.
     securityContext: {privileged: true}
     terminationMessagePath: /termination-log
@@ -48,6 +59,11 @@ metadata:
   labels: {{- include "etcfs.labels" (list . "mkfs") | nindent 4 }}
 spec:
   backoffLimit: 3
+  {{- if include "etcfs.qualifies" . }}
+  completionMode: Indexed
+  completions: 2
+  parallelism: 2
+  {{- end }}
   template:
     metadata:
       labels: {{- include "etcfs.selector" (list . "mkfs") | nindent 8 }}
