@@ -2,21 +2,53 @@
 """`./dev demo`: two nodes of one filesystem on this machine, left mounted; `./dev demo stop`.
 
 Everything stands under one directory, $ETCFS_DEMO_DIR (default /tmp/etcfs-demo): an etcd on loopback
-with ports and data of its own, an image file behind a loop device, both mount points and all logs.
+with ports, data and a key of its own, an image file behind a loop device, both mount points and all logs.
 
 Commands: start, stop, and for docs/tutorial.md: kill a|b, mount a|b.
 """
 
+import contextlib
 import os
 import pathlib
 import shlex
+import ssl
 import subprocess
 import sys
+from http.client import HTTPSConnection
 
 import testbed
 
 DIR = pathlib.Path(os.environ.get("ETCFS_DEMO_DIR") or "/tmp/etcfs-demo")
 MARK = "made-by-etcfs-demo"
+
+
+class Demo(testbed.Testbed):
+    """Only root can reach its etcd, disk and logs. One self-signed certificate serves etcd and its clients."""
+
+    def __init__(self) -> None:
+        super().__init__(DIR, fs="demo")
+        keys = self.dir / "keys"
+        keys.mkdir(mode=0o700)
+        (self.dir / "log").chmod(0o700)
+        (self.dir / "disk.img").touch(mode=0o600)
+        self.cert, self.key = keys / "cert.pem", keys / "key.pem"
+        testbed.run(["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes",
+                     "-days", "3650", "-subj", "/CN=etcfs-demo", "-addext", "subjectAltName=IP:127.0.0.1",
+                     "-out", self.cert, "-keyout", self.key])
+        self.tls = [f"--ca={self.cert}", f"--cert={self.cert}", f"--key={self.key}"]
+
+    def start_member(self, i: int) -> subprocess.Popen[bytes]:
+        client, peer = (f"https://127.0.0.1:{port}" for port in self.ports[i])
+        flags = "client-cert-auth", f"trusted-ca-file={self.cert}", f"cert-file={self.cert}", f"key-file={self.key}"
+        options = [f"--{side}{flag}" for side in ("", "peer-") for flag in flags]
+        return self.spawn(f"etcd-{i}", testbed.etcd_command(self.dir / f"etcd-{i}", client, peer, *options))
+
+    def _get(self, i: int, path: str) -> str:
+        context = ssl.create_default_context(cafile=self.cert)
+        context.load_cert_chain(self.cert, self.key)
+        with contextlib.closing(HTTPSConnection("127.0.0.1", self.ports[i][0], timeout=5, context=context)) as etcd:
+            etcd.request("GET", path)
+            return etcd.getresponse().read().decode()
 
 
 def show(argv):
@@ -76,17 +108,18 @@ def start():
     DIR.mkdir(parents=True)
     (DIR / MARK).touch()
     write_shell_settings()
-    bed = testbed.Testbed(DIR, fs="demo")
-    step("starting an etcd of its own on loopback")
+    bed = Demo()
+    step("starting an etcd of its own on loopback, for clients with the demo's key")
     bed.start_etcd()
     step("making an image file of 1 GiB and a loop device on it: the shared disk")
     bed.make_device("1G")
-    step(f"etcfsctl mkfs --etcd {bed.endpoints} --fs demo --device {bed.device}")
-    print(bed.mkfs().stdout, end="")
+    step(f"etcfsctl mkfs --etcd {bed.endpoints} --fs demo --device {bed.device} {' '.join(bed.tls)}")
+    print(bed.mkfs(*bed.tls).stdout, end="")
     a, b = (bed.mountpoint(n) for n in "ab")
+    options = [*bed.tls, "-o", "nosuid,nodev"]
     for node in "ab":
-        step("mounting node " + node + ": " + " ".join(bed.mount_argv(node)))
-        bed.mount(node)
+        step("mounting node " + node + ": " + " ".join(bed.mount_argv(node, *options)))
+        bed.mount(node, *options)
     step("writing a file on node A")
     (a / "hello.txt").write_text("written on node A\n")
     step("reading it on node B")
@@ -97,12 +130,12 @@ def start():
     (b / "answer.txt").write_text("written on node B\n")
     show(["ls", "-l", a])
     show(["ls", "-l", b])
-    show([testbed.bin_dir() / "etcfsctl", "status", "--etcd", bed.endpoints, "--fs", "demo"])
+    show([testbed.bin_dir() / "etcfsctl", "status", a])
     print(f"""
 Both nodes stay mounted:
   node A  {a}
   node B  {b}
-  etcfsctl status --etcd {bed.endpoints} --fs demo      (in {testbed.bin_dir()})
+  etcfsctl status {a}      (in {testbed.bin_dir()})
   logs    {DIR}/log
 To take all of it down:  ./dev demo stop
 Next, docs/tutorial.md kills a node, takes a snapshot and recovers a damaged file.""")

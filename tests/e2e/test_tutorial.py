@@ -1,16 +1,32 @@
 #!/usr/bin/env python3
 """Starts the demo, types the commands of docs/tutorial.md into one shell, and compares their output with the page."""
 
+import json
 import os
 import re
+import ssl
 import sys
 import unittest
+from http.client import HTTPSConnection
 
 import testbed
 from testbed import cleanup, guides
 
 
 class Tutorial(unittest.TestCase):
+    def assert_only_root_has_control(self, directory):
+        self.assertEqual([0, 0, 0, 0], [(directory / name).stat().st_mode & 0o077
+                                        for name in ("keys", "disk.img", "log", "etcd-0")])
+        for node in "ab":
+            flags = os.ST_NOSUID | os.ST_NODEV
+            self.assertEqual(flags, os.statvfs(directory / "mnt" / node).f_flag & flags)
+        context = ssl.create_default_context(cafile=directory / "keys/cert.pem")
+        context.maximum_version = ssl.TLSVersion.TLSv1_2  # the refusal is then part of the handshake
+        (client_and_peer_port,) = json.loads((directory / "etcd.json").read_text())
+        for port in client_and_peer_port:
+            with self.assertRaisesRegex(ssl.SSLError, "alert (bad certificate|handshake failure)"):
+                HTTPSConnection("127.0.0.1", port, context=context).connect()
+
     def test_each_command_prints_what_the_page_shows(self):
         directory = testbed.beds_root().resolve() / f"etcfs-tutorial-{os.getpid()}"
         self.addCleanup(os.close, cleanup.start_janitor(directory, testbed.Case.deadline_s))
@@ -20,6 +36,7 @@ class Tutorial(unittest.TestCase):
                                env={**os.environ, "ETCFS_DEMO_DIR": str(directory)})
 
         self.assertIn("docs/tutorial.md", demo("start").stdout.splitlines()[-1])
+        self.assert_only_root_has_control(directory)
         for cause, *words in (("node-a is mounted already", "mount", "node-a"), ("no node 'c'", "kill", "c")):
             refused = demo(*words, check=False)
             self.assertEqual(1, refused.returncode)
