@@ -10,9 +10,11 @@ namespace {
 constexpr Nanos kLookupGrace = 2s;
 constexpr Nanos kForgetLatency = 1ms;  // from the kernel's queue to on_forget()
 constexpr Nanos kFirstCheck = 20ms, kMaxCheckInterval = 2s;
+constexpr std::size_t kFilesPerCheck = 4096;
 constexpr Nanos kShortRetention = 100ms, kLongRetention = 1s;
-// Files retained by one lock release, the most recently looked up first. Each costs an etcd key.
-constexpr std::size_t kMaxPerRelease = 1024, kMaxPerReleaseWithoutEviction = 32;
+// Without eviction, any cached file may be in use, and each costs an etcd key. One lock release
+// then retains so many, the most recently looked up first.
+constexpr std::size_t kMaxPerReleaseWithoutEviction = 32;
 
 }  // namespace
 
@@ -87,8 +89,7 @@ void InodeRetainer::protect_unlocked(std::vector<Ino> files) {
     used.emplace_back(reference ? reference->last_lookup : Time{}, ino);
   }
   std::sort(used.rbegin(), used.rend());
-  used.resize(
-      std::min(used.size(), kernel_.can_evict() ? kMaxPerRelease : kMaxPerReleaseWithoutEviction));
+  if (!kernel_.can_evict()) used.resize(std::min(used.size(), kMaxPerReleaseWithoutEviction));
   for (const auto& [last_lookup, ino] : used) protect(ino);
 }
 
@@ -138,7 +139,10 @@ void InodeRetainer::run() {
     idle_ = true;
     work_.wait([this] { return stopped_ || !retained_.empty(); });
     idle_ = false;
-    work_.wait_until(rt::now() + kFirstCheck, [this] { return stopped_; });
+    // A pass visits every retained file, so it runs less often if there are many.
+    const auto rounds = static_cast<int>(1 + retained_.size() / kFilesPerCheck);
+    work_.wait_until(rt::now() + std::min(kFirstCheck * rounds, kMaxCheckInterval),
+                     [this] { return stopped_; });
     check_due();
   }
 }

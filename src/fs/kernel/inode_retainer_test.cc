@@ -193,20 +193,28 @@ TEST(InodeRetainer, ALockReleaseEvictsIdleFilesAndRetainsThoseWithoutAHandle) {
   });
 }
 
-TEST(InodeRetainer, ALockReleaseRetainsALimitedNumberOfTheLatestFiles) {
-  for (const bool evicts : {true, false})
-    with_retainer([evicts](RetainerBed& bed) {
-      bed.kernel.inodes().set_prunes(evicts);
-      const std::uint32_t limit = evicts ? 1024 : 32;
-      Inodes files;
-      for (std::uint32_t n = 1; n <= limit + 1; ++n) files.push_back(nth_file(n));
-      bed.use(files.back());
-      rt::sleep_for(1ms);
-      const Inodes latest(files.begin(), files.end() - 1);
-      for (const Ino ino : latest) bed.use(ino);
-      bed.retainer.protect_unlocked(files);
-      EXPECT_EQ(bed.retained(), latest);
-    });
+TEST(InodeRetainer, ALockReleaseRetainsEveryFileInUse) {
+  with_retainer([](RetainerBed& bed) {
+    Inodes files;
+    for (std::uint32_t n = 1; n <= 5000; ++n) files.push_back(nth_file(n));
+    for (const Ino ino : files) bed.use(ino);
+    bed.retainer.protect_unlocked(files);
+    EXPECT_EQ(bed.retained(), files);
+  });
+}
+
+TEST(InodeRetainer, WithoutEvictionALockReleaseRetainsTheLatestFiles) {
+  with_retainer([](RetainerBed& bed) {
+    bed.kernel.inodes().set_prunes(false);
+    Inodes files;
+    for (std::uint32_t n = 1; n <= 33; ++n) files.push_back(nth_file(n));
+    bed.use(files.back());
+    rt::sleep_for(1ms);
+    const Inodes latest(files.begin(), files.end() - 1);
+    for (const Ino ino : latest) bed.use(ino);
+    bed.retainer.protect_unlocked(files);
+    EXPECT_EQ(bed.retained(), latest);
+  });
 }
 
 TEST(InodeRetainer, WithoutEvictionOnlyCurrentNamesKeepAFileBeyondTwoSeconds) {
