@@ -88,12 +88,15 @@ void write(Request& req) {
   const Result<std::size_t> done =
       req.fs().write(req.caller(), req.ino(), in.fh, in.offset, bytes, flags, buffer);
   if (!done) return req.error(done.error());
+  req.note_stored();
   metrics::add(metrics::Counter::kWrittenBytes, *done);
   // The kernel sends no FSYNC after an asynchronous O_DIRECT write either.
   const bool o_direct = (in.flags & O_DIRECT) != 0;
   if ((flags.sync || flags.dsync) && (o_direct || req.fs().opened_direct(in.fh)))
-    if (auto synced = req.fs().fsync(req.ino(), in.fh, !flags.sync); !synced)
+    if (auto synced = req.fs().fsync(req.ino(), in.fh, !flags.sync); !synced) {
+      if (synced.error() != Reason::kFenced) req.fs().invalidate_kernel_copy(req.ino());
       return req.error(synced.error());  // after a fence, the reply cache has the write
+    }
   fuse_write_out out{};
   out.size = static_cast<std::uint32_t>(*done);
   req.payload(out);

@@ -16,6 +16,7 @@
 #include "fuse/caller_info.h"
 #include "fuse/kill_watch.h"
 #include "fuse/protocol.h"
+#include "fuse/scheduling/write_order.h"
 #include "fuse/session.h"
 
 namespace etcfs::fuse {
@@ -28,6 +29,7 @@ class Connection {
 
   fs::Filesystem* fs;  // null between two epochs
   const SessionOptions options;
+  WriteOrder write_order;
 
  protected:
   Connection(fs::Filesystem& filesystem, SessionOptions opts)
@@ -60,6 +62,7 @@ class Request {
   const char* after(std::size_t argument_bytes) const { return &arg<char>() + argument_bytes; }
 
   void set_umask(std::uint32_t mask) { caller_.umask = mask; }
+  void note_stored() { connection_.write_order.remove(header_); }  // the next part may follow
   // True if the handler has sent no reply, because the node's epoch was over before it began.
   bool must_repeat() const { return must_repeat_; }
 

@@ -81,12 +81,14 @@ void Session::Impl::resume_mount() {
   kernel = features_of(init_argument(inherited_init));
   if (options.memory) keep_init(*options.memory, inherited_init.data(), inherited_init.size());
   ready = true;
-  for (const RequestJournal::Slot slot : journal->take_unanswered())
+  for (const RequestJournal::Slot slot : journal->take_unanswered()) {
+    write_order.add(slot.header());
     group.spawn([this, slot] {
       RequestBuffer buffer{.slot = slot, .replayed = true};
-      serve(buffer, slot.header().len);
+      serve_in_order(buffer, slot.header().len);
       release(buffer);
     });
+  }
 }
 
 // The descriptor is readable (level-triggered: called again as long as nobody reads).
@@ -214,8 +216,9 @@ void Session::Impl::work() {
     }
     if (served > 0) more_hint = kHintAfterHit;
     readers--;
+    write_order.add(buffer.slot.header());
     await_turn(buffer);
-    serve(buffer, bytes);
+    serve_in_order(buffer, bytes);
     readers++;
     served++;
     // Another fiber may have become the reader while this one waited. And where requests come one
@@ -240,6 +243,12 @@ void Session::Impl::await_turn(const RequestBuffer& buffer) {
   if (!deep && !fair_share.has_waiters() && !(contended && more_hint > 0)) return;
   wake_reader();
   fair_share.wait_for_turn(header.nodeid);
+}
+
+void Session::Impl::serve_in_order(RequestBuffer& buffer, std::size_t bytes) {
+  write_order.wait_for_turn(buffer.slot.header());
+  serve(buffer, bytes);
+  write_order.remove(buffer.slot.header());
 }
 
 void Session::Impl::serve(RequestBuffer& request, std::size_t bytes) {

@@ -52,6 +52,7 @@ struct Session::Impl final : Connection {
   bool stage_payload(RequestBuffer& buffer);
   ssize_t read_staged(RequestBuffer& buffer);
   void await_turn(const RequestBuffer& buffer);
+  void serve_in_order(RequestBuffer& buffer, std::size_t bytes);
   void serve(RequestBuffer& buffer, std::size_t bytes);
   void answer_init(std::span<const std::byte> request);
   void handle(RequestBuffer& buffer);
