@@ -34,6 +34,7 @@
 #include "fs/handoff/file_revoker.h"
 #include "fs/handoff/lock_revoker.h"
 #include "fs/handoff/release_policy.h"
+#include "fs/handoff/size_announcer.h"
 #include "fs/kernel/forwarding_coherence.h"
 #include "fs/kernel/parts.h"
 #include "fs/lifecycle/lease_monitor.h"
@@ -178,12 +179,13 @@ struct Components : private FileHost {
   LockRevoker revoker{{coherence, d.locks, store, lease, cache, open_refs, loader, advisory,
                        file_revoker, trimmer}};
   QueryResponder queries{{coherence, io, lifecycle, lease, cache, opens, sharing.tuning()}};
+  SizeAnnouncer sizes{{coherence, d.channel, lifecycle, lease, cache, opens}};
 
   // bodies/
   const MountWriteback writeback{{io, lifecycle, lease, options.soft}};
   const NameBarrier::Deps barriers{io, lifecycle, lease, cache, writeback, opens, runner};
   AttributeBody attribute_body{{limits, writer}};
-  DataBody data_body{{d.stream, io, lease, cache, opens, forced_sync, runner, writer}};
+  DataBody data_body{{d.stream, io, lease, cache, opens, forced_sync, runner, writer, sizes}};
   EntryBody entry_body{{limits, opens, walks, writer, allocator, deleter, reaper}};
   RenameBody rename_body{{opens, writer, allocator, deleter, reaper}};
   NameBody name_body{{entry_body, rename_body}};
@@ -309,6 +311,9 @@ struct Components : private FileHost {
   void learn_overwrite_mode(VolumeId id) override { escrow.learn_overwrite_mode(id, lease_end()); }
   Result<void> obtain_quota(const QuotaScope& scope, Amount more) override {
     return escrow.obtain_all(scope, more);
+  }
+  bool may_overdraw(const QuotaScope& scope, Amount more) override {
+    return escrow.may_overdraw(scope, more, lease_end());
   }
 
   // The kernel never sends an OPEN with O_PATH, so that flag marks the retainer's handles.

@@ -106,6 +106,7 @@ Result<void> Filesystem::start() {
   });
   if (c.options.generation != 0 && has_peer_channel(c)) c.registrations.inherit();
   c.endpoint.start();
+  c.sizes.start();
   c.sharing_monitor.start();
   return c.reaper.scan();
 }
@@ -167,6 +168,7 @@ Result<void> Filesystem::stop() {
   c.endpoint.close();
   c.lifecycle.close();
   c.endpoint.stop();
+  c.sizes.stop();
   c.coherence.stop();
   const Result<void> written = c.d.stream.fenced() ? Result<void>{} : c.io.sync_all();
   if (!written)
@@ -307,6 +309,8 @@ Result<Filesystem::Created> Filesystem::tmpfile(const Caller& caller, Ino parent
 
 Result<OpenReply> Filesystem::open(const Caller& caller, Ino ino, int open_flags) {
   if (open_flags & O_TRUNC) note_author(*impl_);
+  // SEEK_DATA would write them back later, and tar would find that the file has changed meanwhile.
+  if (!(open_flags & (O_ACCMODE | O_TRUNC | kOpenByDaemon))) impl_->coherence.clean_holes(ino);
   const auto open = [&] { return tree_of(ino).open(caller, ino, open_flags & ~kOpenByDaemon); };
   // A snapshot may wait for the daemon's open, and the guard for that snapshot.
   return open_flags & kOpenByDaemon ? open() : volumes_->open_guard.admit(ino, open);

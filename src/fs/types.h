@@ -172,6 +172,7 @@ struct WriteFlags {
   bool dsync = false;         // O_DSYNC
   bool writeback = false;     // FUSE_WRITE_CACHE: pages of a mapping, no descriptor's write
   bool kill_suidgid = false;  // FUSE_WRITE_KILL_SUIDGID
+  bool bypasses_cache = false;
 };
 
 struct WriteRequest {
@@ -180,6 +181,7 @@ struct WriteRequest {
   bool append = false;  // at the end of the file, wherever that is by then
   bool mapped = false;  // the writeback of a mapping's pages
   bool clears_set_id = false;
+  bool bypasses_cache = false;  // the kernel has not copied it into its page cache
   bool sync_follows = false;
   // If set, it is asked at the moment of the write, with the offset. False refuses it (kTooLate).
   std::function<bool(std::uint64_t)> admit{};

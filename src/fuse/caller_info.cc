@@ -79,6 +79,7 @@ bool is_exiting(std::int32_t tid) {
 // Like /proc/TID/stat, this file blocks during an execve(2). A thread that awaits a reply is past
 // that or before it, but the number of an abandoned caller may have passed to another thread.
 std::optional<SystemCall> await_system_call(std::int32_t tid) {
+  if (tid <= 0) return std::nullopt;
   const Time deadline = rt::now() + 1s;
   std::string text;
   for (Nanos pause = 10us; !rt::cancelled(); pause = std::min<Nanos>(2 * pause, 1ms)) {
@@ -88,7 +89,7 @@ std::optional<SystemCall> await_system_call(std::int32_t tid) {
   }
   std::istringstream fields(text);
   SystemCall call;
-  fields >> call.number >> std::hex;
+  if (fields >> call.number >> std::hex && call.number == SystemCall::kNone) return call;
   for (std::uint64_t& argument : call.arguments) fields >> argument;
   return fields ? std::optional(call) : std::nullopt;
 }

@@ -18,6 +18,7 @@ bool is_dying(std::int32_t tid);
 bool is_exiting(std::int32_t tid);
 
 struct SystemCall {
+  static constexpr long kNone = -1;  // the thread waits in a page fault of its own code
   long number = 0;
   std::array<std::uint64_t, 6> arguments{};
 };

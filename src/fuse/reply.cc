@@ -181,6 +181,7 @@ fs::WriteFlags to_write_flags(const fuse_write_in& in) {
   flags.writeback = (in.write_flags & FUSE_WRITE_CACHE) != 0;
   flags.kill_suidgid = (in.write_flags & FUSE_WRITE_KILL_SUIDGID) != 0;
   if (flags.writeback) return flags;  // the pages of nobody's descriptor
+  flags.bypasses_cache = (in.write_flags & FUSE_WRITE_LOCKOWNER) != 0;
   flags.append = (in.flags & O_APPEND) != 0;
   flags.sync = (in.flags & O_SYNC) == O_SYNC;
   flags.dsync = (in.flags & O_DSYNC) != 0;

@@ -23,6 +23,8 @@ class KernelStack {
   bool revalidates() const { return has("dentry_revalidate"); }
   bool checks_permissions() const { return has("fuse_permission"); }  // called through a pointer
   bool awaits_eviction() const { return has("wait_on_freeing_inode"); }
+  bool writes() const { return has("_write_iter") || has("fuse_direct_IO"); }
+  bool faults() const { return has("filemap_fault"); }  // called through a pointer
   // Both are false for the requests that overlayfs makes for a lower layer.
   bool looks_up_last_name() const;
   // A permission check of what the call acts on, as opposed to a directory on the way there.

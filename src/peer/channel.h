@@ -22,7 +22,7 @@ struct PeerId {
 };
 
 // The numbers are part of the wire format.
-enum class Service : std::uint8_t { kAdvisoryLocks = 1, kForwarding = 2, kLoans = 3 };
+enum class Service : std::uint8_t { kAdvisoryLocks = 1, kForwarding = 2, kLoans = 3, kSizes = 4 };
 
 struct Request {
   PeerId sender;  // authenticated

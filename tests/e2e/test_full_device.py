@@ -1,11 +1,12 @@
 #!/usr/bin/env python3
-"""A full device on real mounts: the overwrite reserve, lost stores through mappings, and statfs."""
+"""A full device on real mounts: the overwrite reserve, stores through mappings, and statfs."""
 
 import concurrent.futures
 import errno
 import mmap
 import os
 import signal
+import sys
 import time
 
 import testbed
@@ -121,35 +122,42 @@ class InPlace(Redirect):
 
 
 class MappedHoles(Base):
-    def test_msync_reports_the_loss_and_all_nodes_agree(self):
-        self.expect_error("a", "data loss: writeback of mapped pages failed")
+    def test_a_store_into_a_hole_raises_sigbus_and_a_read_does_not_fail(self):
         preallocate(self.a / "f", BLOCK)
         os.truncate(self.a / "f", MIB)
         self.fill(BLOCK)
         expected = (b"n" * BLOCK).ljust(MIB, b"\0")
-        with open_raw(self.a / "f") as f, mmap.mmap(f.fileno(), MIB) as mapping:
-            mapping.write(b"n" * MIB)
-            self.assert_no_space(mapping.flush)
-            self.assertEqual(0, mapping[-1])
-            self.assertTrue(expected == mapping[:] == (self.b / "f").read_bytes())
-            mapping.flush()  # the error is reported once
-            self.assert_no_space(os.pwrite, f.fileno(), b"w" * BLOCK, BLOCK)
-        self.assertTrue(expected == (self.a / "f").read_bytes())
+        store = "import mmap, os, sys; mmap.mmap(os.open(sys.argv[1], os.O_RDWR), 0).write(b'n' * (1 << 20))"
+        self.assertEqual(-signal.SIGBUS, testbed.run([sys.executable, "-c", store, self.a / "f"], check=False).returncode)
+        with open_raw(self.a / "f") as f:
+            self.assertTrue(expected == os.pread(f.fileno(), MIB, 0) == (self.b / "f").read_bytes())
         self.bed.remount("a")
         self.assertTrue(expected == (self.a / "f").read_bytes())
 
+    def test_stores_keep_their_room_while_another_node_fills_the_device(self):
+        with open_raw(self.a / "f") as f:
+            f.truncate(16 * MIB)
+            with mmap.mmap(f.fileno(), 0) as mapping:
+                mapping.write(b"n" * 4 * MIB)
+                preallocate(self.b / "filler", CAPACITY - 5 * MIB)
+                self.assert_no_space(preallocate, self.b / "more", MIB + BLOCK)
+                mapping.flush()
+        self.assertTrue((b"n" * 4 * MIB).ljust(16 * MIB, b"\0") == (self.c / "f").read_bytes())
+
     def test_syncfs_reports_each_new_loss(self):
         self.expect_error("a", "data loss: writeback of mapped pages failed")
-        preallocate(self.a / "f", BLOCK)
-        os.truncate(self.a / "f", MIB)
-        self.fill(BLOCK)
+        preallocate(self.a / "f", MIB)
         with open_raw(self.a / "f") as f, mmap.mmap(f.fileno(), MIB) as mapping:
+            testbed.run(["chattr", "+i", self.a / "f"])
             for page in (10, 20):
                 mapping[page * BLOCK] = 1
                 with self.assertRaises(OSError) as caught:
                     testbed.syncfs(self.a)
                 self.assertEqual(errno.EIO, caught.exception.errno)
-            self.assert_no_space(mapping.flush)
+            self.assertRaises(OSError, mapping.flush)
+            self.assertEqual(0, mapping[20 * BLOCK])
+            mapping.flush()  # the error is reported once
+            testbed.run(["chattr", "-i", self.a / "f"])
         testbed.syncfs(self.a)
 
 

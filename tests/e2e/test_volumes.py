@@ -362,12 +362,10 @@ class Quotas(VolumeCase):
             with mmap.mmap(fd, MIB) as mapping:
                 mapping.write(b"x" * MIB)
         self.assertEqual(b"x" * MIB, (self.b / "v/preallocated").read_bytes())
-        with opened(on_a / "sparse", os.O_RDWR | os.O_CREAT) as fd:
-            os.ftruncate(fd, BLOCK)
-            with mmap.mmap(fd, BLOCK) as mapping:
-                mapping[0] = 1
-                self.assertEqual(("EDQUOT", 0), (outcome(mapping.flush), mapping[0]))
-        overwrite(on_a / "sparse", b"")
+        with opened(on_a / "preallocated", os.O_RDWR) as fd, mmap.mmap(fd, BLOCK) as mapping:
+            self.ctl("volume", "set", on_a, "--read-only")
+            mapping[0] = 1
+            self.assertEqual(("EROFS", ord("x")), (outcome(mapping.flush), mapping[0]))
         run(["sync", "--file-system", self.a])
         self.ctl("sync", self.a)
         host, port = self.bed.metrics_addresses["a"]

@@ -25,10 +25,31 @@ Result<AttrReply> AttributeOps::getattr_here(Ino ino) {
 }
 
 Result<AttrReply> AttributeOps::setattr(const Caller& caller, Ino ino, const SetAttr& set) {
+  using enum KernelCoherence::Truncater;
+  const bool ambiguous = set.size && set.handle != 0;
+  const auto truncater = ambiguous ? d_.kernel.truncater(caller, ino, set.handle) : kProgram;
+  if (truncater == kKernel) return undo_failed_write(caller, ino, set);
+  if (truncater == kEither) return Reason::kStale;
   return d_.router.run(
       {ino, ino.is_directory() ? Use::kChange : Use::kBorrow},
       [&](Router::Remote& remote) { return remote.setattr(caller, set); },
       [&] { return setattr_here(caller, ino, set); });
+}
+
+// The kernel ignores an error of this request. The pin keeps other nodes from changing the file
+// between the choice of its size and the truncate.
+Result<AttrReply> AttributeOps::undo_failed_write(const Caller& caller, Ino ino,
+                                                  const SetAttr& sent) {
+  d_.kernel.note_size_unknown(ino);
+  if (!d_.kernel.size_without_failed_call(ino, sent)) return Reason::kStale;
+  ETCFS_TRY(const InodeRef file, d_.runner.regular_for_change(ino));
+  const std::optional<std::uint64_t> size = d_.kernel.size_without_failed_call(ino, sent);
+  if (!size) return Reason::kStale;
+  const Pin pin = d_.runner.pin(file);
+  ETCFS_TRY(const DataBody::Changed changed, d_.data.truncate(file, *size));
+  d_.reply_cache.record(caller, ino);
+  ETCFS_CHECK(d_.data.finish_truncate(file, *size, changed));
+  return d_.kernel.reply_last_known(ino);
 }
 
 Result<AttrReply> AttributeOps::setattr_here(const Caller& caller, Ino ino, const SetAttr& set) {
@@ -83,6 +104,7 @@ Result<AttrReply> AttributeOps::setattr_here(const Caller& caller, Ino ino, cons
       reply.attr_timeout = Nanos{0};
     }
   }
+  if (resized) announce_growth(ino, reply);
   if (freed_quota) {  // the lock may be released during this wait
     if (auto* request = RequestContext::current()) request->clear_timeouts();
     quota.await_announcements(frees);
@@ -90,6 +112,15 @@ Result<AttrReply> AttributeOps::setattr_here(const Caller& caller, Ino ino, cons
   if (freed_quota || d_.runner.is_synchronous(ino)) reply.attr_timeout = Nanos{0};
   ETCFS_CHECK(d_.runner.finish(ino, done));
   return reply;
+}
+
+// The lock may be released during that wait, and the kernel takes the size in the reply anyway.
+void AttributeOps::announce_growth(Ino ino, AttrReply& reply) {
+  if (!d_.data.is_growth_due(ino)) return;
+  if (auto* request = RequestContext::current()) request->clear_timeouts();
+  reply.attr_timeout = Nanos{0};
+  d_.data.announce_growth(ino);
+  d_.kernel.note_size_unknown(ino);
 }
 
 Result<std::uint32_t> AttributeOps::flags(Ino ino) {

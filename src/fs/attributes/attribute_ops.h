@@ -39,6 +39,9 @@ class AttributeOps {
  private:
   Result<AttrReply> getattr_here(Ino ino);
   Result<AttrReply> setattr_here(const Caller& caller, Ino ino, const SetAttr& set);
+  void announce_growth(Ino ino, AttrReply& reply);
+  Result<AttrReply> undo_failed_write(const Caller& caller, Ino ino, const SetAttr& sent);
+
   const Deps d_;
 };
 

@@ -3,6 +3,7 @@
 #include <utility>
 #include <vector>
 
+#include "fs/handoff/size_announcer.h"
 #include "fs/permissions/permissions.h"
 
 namespace etcfs::fs {
@@ -41,8 +42,10 @@ Result<DataBody::Changed> DataBody::write(const Identity& who, const InodeRef& f
                                           const WriteRequest& request, block::Buffer* buffer) {
   ETCFS_CHECK(d_.runner.access().may_change(file->rec().volume, request.mapped));
   const VolumeAccess::Change change(d_.runner.access(), file->rec().volume);
+  const std::uint64_t old_size = file->size();
   ETCFS_TRY(const std::uint64_t at, d_.io.write(file, request.offset, request.data, request.append,
                                                 buffer, request.mapped, request.admit));
+  note_size(*file, old_size);
   if (request.sync_follows) d_.io.begin_write_back(file);
   return Changed{at, d_.writer.remove_privileges(who, *file, request.clears_set_id)};
 }
@@ -55,9 +58,10 @@ Result<DataBody::Changed> DataBody::allocate(const Identity& who, const InodeRef
                                              const Allocation& asked) {
   ETCFS_CHECK(d_.runner.access().may_change(file->rec().volume));
   const VolumeAccess::Change change(d_.runner.access(), file->rec().volume);
-  const std::uint64_t frees = d_.runner.quota().frees();
+  const std::uint64_t frees = d_.runner.quota().frees(), old_size = file->size();
   if (const auto r = d_.io.allocate(file, asked); !r) return d_.lease.failure(r.error());
   if (file->gone()) return Reason::kStale;
+  note_size(*file, old_size);
   return Changed{.lost_privileges = remove_privileges(who, *file), .frees = frees};
 }
 
@@ -70,8 +74,9 @@ Result<void> DataBody::finish_allocate(const InodeRef& file, const Changed& chan
 Result<DataBody::Changed> DataBody::truncate(const InodeRef& file, std::uint64_t size) {
   ETCFS_CHECK(d_.runner.access().may_change(file->rec().volume));
   const VolumeAccess::Change change(d_.runner.access(), file->rec().volume);
-  const std::uint64_t frees = d_.runner.quota().frees();
+  const std::uint64_t frees = d_.runner.quota().frees(), old_size = file->size();
   if (const auto r = d_.io.truncate(file, size); !r) return d_.lease.failure(r.error());
+  note_size(*file, old_size);
   if (size == 0) d_.opens.accept_loss(file->ino);
   return Changed{.frees = frees};
 }
@@ -103,6 +108,14 @@ void DataBody::announce_deletion(Ino ino) {
   d_.runner.quota().ledger().expect_deletion(*file);
   d_.runner.quota().await_announcements(frees);
 }
+
+void DataBody::note_size(const InodeState& file, std::uint64_t old_size) {
+  if (file.size() > old_size) d_.sizes.note_growth(file);
+}
+
+bool DataBody::is_growth_due(Ino file) const { return d_.sizes.is_due(file); }
+
+void DataBody::announce_growth(Ino file) { d_.sizes.announce(file); }
 
 bool DataBody::remove_privileges(const Identity& who, InodeState& file) {
   return d_.writer.remove_privileges(who, file, permissions::write_clears_set_id(who, file.rec()));

@@ -14,6 +14,8 @@
 
 namespace etcfs::fs {
 
+class SizeAnnouncer;
+
 class DataBody {
  public:
   struct Deps {
@@ -25,6 +27,7 @@ class DataBody {
     ForcedSync& forced_sync;
     OperationRunner& runner;
     InodeWriter& writer;
+    SizeAnnouncer& sizes;
   };
   explicit DataBody(const Deps& deps) : d_(deps) {}
 
@@ -58,10 +61,14 @@ class DataBody {
 
   Result<Changed> empty_for_open(const Identity& who, const InodeRef& file);
   void finish_open(const Changed& changed) { d_.runner.quota().await_announcements(changed.frees); }
+  // After any of these changes, and without the pin; see SizeAnnouncer.
+  bool is_growth_due(Ino file) const;  // does not block
+  void announce_growth(Ino file);
   // For a close, which needs no lock: other nodes learn of the quota that the deletion will free.
   void announce_deletion(Ino ino);
 
  private:
+  void note_size(const InodeState& file, std::uint64_t old_size);
   bool remove_privileges(const Identity& who, InodeState& file);
 
   const Deps d_;

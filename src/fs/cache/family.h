@@ -39,6 +39,12 @@ class PeerRecords {
     const auto it = opens_.lower_bound({file, NodeName()});
     return it != opens_.end() && it->first.first == file;
   }
+  template <class Visit>
+  void for_each_open(Ino file, Visit visit) const {
+    for (auto it = opens_.lower_bound({file, NodeName()});
+         it != opens_.end() && it->first.first == file; ++it)
+      visit(it->first.second, it->second);
+  }
   template <class Ended>
   void erase_opens(Ended ended) {
     std::erase_if(opens_, [&](const auto& open) { return ended(open.first, open.second); });

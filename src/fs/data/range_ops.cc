@@ -62,9 +62,13 @@ Result<void> RangeOps::fallocate(const Caller& caller, Ino ino, Handle handle, i
   if (length == 0) return Reason::kInvalid;
   d_.kernel.note_handle_used(ino, handle);
   ETCFS_CHECK(d_.opens.check_change(ino, handle));
-  ETCFS_CHECK(
-      change_range(caller, ino, {*what, offset, length, (mode & FALLOC_FL_KEEP_SIZE) != 0}));
-  return sync_if_synchronous(ino, handle);
+  Result<void> done =
+      change_range(caller, ino, {*what, offset, length, (mode & FALLOC_FL_KEEP_SIZE) != 0});
+  if (done) done = sync_if_synchronous(ino, handle);
+  d_.body.announce_growth(ino);
+  if (!done)
+    note_failure(done.error(), ino, offset, *what == Allocation::What::kReserve ? 0 : length);
+  return done;
 }
 
 // Copies in pieces through the ordinary read and write paths, so that it never holds one file while
@@ -109,13 +113,18 @@ Result<std::uint64_t> RangeOps::copy_range(const Caller& caller, const CopyRange
   };
   while (done < length && copied < kMaxCopied) {
     const Result<std::uint64_t> n = piece();
+    if (!n) note_failure(n.error(), asked.to, asked.to_offset + done, length - done);
     // Fencing discards what was copied, so the next epoch repeats all of it.
     if (!n && (done == 0 || n.error() == Reason::kFenced)) return n.error();
     if (!n || *n == 0) break;
     done += *n;
   }
-  ETCFS_CHECK(sync_if_synchronous(asked.to, asked.to_handle));
+  if (const Result<void> synced = sync_if_synchronous(asked.to, asked.to_handle); !synced) {
+    note_failure(synced.error(), asked.to, asked.to_offset, done);
+    return synced.error();
+  }
   d_.reply_cache.record(caller, asked.to, asked.to_handle, done);
+  d_.body.announce_growth(asked.to);  // by a hole
   return done;
 }
 
@@ -133,6 +142,11 @@ Result<void> RangeOps::change_range(const Caller& caller, Ino ino, const Allocat
     if (changed->lost_privileges) d_.kernel.attributes_changed(ino);
     return d_.body.finish_allocate(target, *changed);
   }
+}
+
+// The rejoin after a fence invalidates everything.
+void RangeOps::note_failure(Reason cause, Ino ino, std::uint64_t offset, std::uint64_t length) {
+  if (cause != Reason::kFenced) d_.kernel.changed_despite_error(ino, offset, length);
 }
 
 Result<void> RangeOps::sync_if_synchronous(Ino ino, Handle handle) {

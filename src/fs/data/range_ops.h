@@ -39,6 +39,8 @@ class RangeOps {
 
  private:
   Result<void> change_range(const Caller& caller, Ino ino, const Allocation& asked);
+  // A part of the range may have changed, but the kernel invalidates nothing after an error.
+  void note_failure(Reason cause, Ino ino, std::uint64_t offset, std::uint64_t length);
   // The kernel sends no FSYNC after fallocate or copy_file_range.
   Result<void> sync_if_synchronous(Ino ino, Handle handle);
 

@@ -24,10 +24,11 @@ Result<ReadReply> ReadOp::read_here(Ino ino, Handle handle, std::uint64_t offset
     }));
     if (std::exchange(may_read_ahead, false) && d_.body.read_ahead(file)) continue;
     if (!request.has_turn(*file)) continue;
-    KernelCoherence::Read::Pass pass(request, file);
-    if (!pass.admitted()) continue;
-    Result<ReadReply> data = d_.body.read(file, offset, size, request.wants_copy());
-    if (!data || pass.complete()) return data;
+    if (KernelCoherence::Read::Pass pass(request, file); pass.admitted()) {
+      Result<ReadReply> data = d_.body.read(file, offset, size, request.wants_copy());
+      if (!data || pass.complete()) return data;
+    }
+    ETCFS_CHECK(request.reserve_holes(file));
   }
 }
 

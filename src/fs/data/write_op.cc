@@ -8,33 +8,51 @@ Result<std::size_t> WriteOp::write(const Caller& caller, Ino ino, Handle handle,
                                    std::uint64_t offset, std::span<const std::byte> data,
                                    WriteFlags flags, block::Buffer* buffer) {
   if (data.empty()) return std::size_t{0};
-  WriteRequest w{offset, data, flags.append && !flags.writeback, flags.writeback,
-                 flags.kill_suidgid};
+  WriteRequest w{.offset = offset,
+                 .data = data,
+                 .append = flags.append && !flags.writeback,
+                 .mapped = flags.writeback,
+                 .clears_set_id = flags.kill_suidgid,
+                 .bypasses_cache = flags.bypasses_cache};
   KernelCoherence::Write request(d_.kernel, ino, handle, w);
   w.sync_follows = (flags.sync || flags.dsync) && !request.direct();
   if ((flags.sync || flags.dsync) && request.direct()) d_.syncer.join_forwarded_commit(ino);
-  ETCFS_CHECK(request.begin());
-  return d_.router.run(
-      Router::of_write(ino, w, request.direct()),
-      [&](Router::Remote& remote) { return remote.write(caller, handle, request, w); },
-      [&] { return write_here(caller, ino, handle, request, w, buffer); });
+  const auto routed = [&]() -> Result<std::size_t> {
+    ETCFS_CHECK(request.begin());
+    if (request.depends_on_call()) {
+      ETCFS_TRY(w.append, request.ask_caller(caller.pid));
+    }
+    if (const std::optional<Reason> refusal = request.refusal_of_call()) return *refusal;
+    return d_.router.run(
+        Router::of_write(ino, w, request.direct() && !request.continues_append()),
+        [&](Router::Remote& remote) { return remote.write(caller, handle, request, w); },
+        [&] { return write_here(caller, ino, handle, request, w, buffer); });
+  };
+  const Result<std::size_t> written = routed();
+  if (written && !w.mapped) d_.body.announce_growth(ino);
+  // The next epoch repeats a fenced write.
+  if (!written && !w.mapped && written.error() != Reason::kFenced) request.refuse(written.error());
+  return written;
 }
 
 Result<std::size_t> WriteOp::write_here(const Caller& caller, Ino ino, Handle handle,
-                                        KernelCoherence::Write& request, const WriteRequest& w,
+                                        KernelCoherence::Write& request, WriteRequest& w,
                                         block::Buffer* buffer) {
   for (unsigned attempt = 1;; ++attempt) {
     ETCFS_TRY(const InodeRef file, lock(request, ino, w.mapped));
+    if (request.depends_on_call()) {  // another node has had the lock meanwhile
+      ETCFS_TRY(w.append, request.ask_caller(caller.pid));
+      continue;
+    }
     if (!permissions::may_write(file->rec(), w.append))
-      return request.refuse(file, Reason::kPermission);
+      return w.mapped ? request.lose(file, Reason::kPermission) : Reason::kPermission;
 
     const Pin pin = d_.runner.pin(file);
     request.prepare(*file);
     const auto written = d_.body.write(caller, file, w, buffer);
     if (!written) {
       if (!w.mapped && d_.runner.may_find_space(ino, written.error(), attempt)) continue;
-      const Result<std::size_t> reply = request.refuse(file, written.error());
-      return w.mapped ? reply : d_.lease.failure(written.error());
+      return w.mapped ? request.lose(file, written.error()) : d_.lease.failure(written.error());
     }
     d_.reply_cache.record(caller, ino, handle, w.data.size());
     if (written->lost_privileges) d_.kernel.attributes_changed(ino);

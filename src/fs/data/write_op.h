@@ -32,7 +32,7 @@ class WriteOp {
 
  private:
   Result<std::size_t> write_here(const Caller& caller, Ino ino, Handle handle,
-                                 KernelCoherence::Write& request, const WriteRequest& w,
+                                 KernelCoherence::Write& request, WriteRequest& w,
                                  block::Buffer* buffer);
   Result<InodeRef> lock(KernelCoherence::Write& request, Ino ino, bool mapped);
 

@@ -34,6 +34,7 @@ class FileHost {
   // These block.
   virtual Result<void> mark_in_place(std::span<const Ino> files) = 0;  // before a write in place
   virtual Result<void> obtain_quota(const QuotaScope& scope, Amount more) = 0;  // see QuotaEscrow
+  virtual bool may_overdraw(const QuotaScope&, Amount) { return false; }        // likewise
   virtual void learn_overwrite_mode(VolumeId) {}                                // likewise
   // Before ENOSPC in this volume. True if removed snapshots have given up blocks meanwhile.
   virtual bool make_room(VolumeId) { return false; }

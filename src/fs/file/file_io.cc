@@ -45,8 +45,10 @@ struct FileIo::Impl {
   OverwritePolicy policy{d.space, options.overwrite, d.quota, options.clusters};
   ReservationLedger ledger{d.space, d.host, d.quota,
                            [this](const SpaceAdmission::Writers& writers) {
+                             holes.note_shortage();
                              return scheduler.flush_for_space(writers);
                            }};
+  HoleReservations holes{ledger, d.host};
   WriteBuffer buffer{ledger, work, options.dirty_bytes, d.memory};
   UncommittedWrites uncommitted{stream, fibers, options.dirty_bytes / 2};
   Checksummer checksummer{d.space, d.host, policy, io};
@@ -55,8 +57,8 @@ struct FileIo::Impl {
                        committer, (kTimesAgeFactor * options.dirty_age)}};
   WritebackScheduler scheduler{{stream, d.host, buffer, writeback, work, options.dirty_age}};
   ClusterPadder padder{{d.host, policy, ledger, buffer, reader}};
-  FileWriter writer{
-      {d.space, d.host, extents, policy, ledger, buffer, reader, writeback, scheduler, padder}};
+  FileWriter writer{{d.space, d.host, extents, policy, ledger, buffer, reader, writeback, scheduler,
+                     padder, holes}};
   ClusterFallocator clusters{{policy, padder, reader, writer, scheduler}};
   Fallocator fallocator{{stream, extents, ledger, buffer, writeback, writer, clusters, uncommitted}};
   Relocator relocator{{d.space, extents, fragmented, ledger, buffer, io, reader, writeback}};
@@ -69,9 +71,13 @@ FileIo::~FileIo() = default;
 
 void FileIo::start() {
   Impl& s = *impl_;
-  s.d.space.set_writer([&s] { s.scheduler.expedite_all(); },
+  const auto hurry = [&s] {
+    s.scheduler.expedite_all();
+    s.holes.note_shortage();
+  };
+  s.d.space.set_writer(hurry,
                        [&s](block::DeviceRange range) { return s.writeback.will_overwrite(range); },
-                       [&s] { return s.buffer.has_pending_truncate(); });
+                       [&s] { return s.buffer.has_pending_truncate() || s.holes.any_reserved(); });
   s.scheduler.start(s.fibers.get());
 }
 
@@ -97,9 +103,12 @@ bool FileIo::prefetch_extents(const InodeRef& inode) { return impl_->extents.pre
 Result<std::uint64_t> FileIo::seek(const InodeRef& inode, std::uint64_t offset, SeekWhat what) {
   return impl_->reader.seek(inode, offset, what);
 }
+// tar takes a file without blocks for one hole, and does not read what a mapping has stored.
 std::uint64_t FileIo::blocks512(const InodeState& inode) const {
-  return FileReader::used_blocks(inode) * (kBlockBytes / 512);
+  const std::uint64_t blocks = FileReader::used_blocks(inode);
+  return (blocks == 0 && impl_->holes.contains(inode.ino) ? 1 : blocks) * (kBlockBytes / 512);
 }
+HoleReservations& FileIo::holes() { return impl_->holes; }
 std::uint64_t FileIo::mapped_blocks(const InodeState& inode) {
   ETCFS_ASSERT(has_block_count(inode));
   return *published_blocks(inode);

@@ -34,6 +34,7 @@
 namespace etcfs::fs {
 
 class FragmentedRanges;
+class HoleReservations;
 struct LegacyFile;
 struct UncommittedWrite;
 struct WriteReceipt;
@@ -131,6 +132,7 @@ class FileIo {
   Result<bool> scattered(const InodeRef& inode, std::uint64_t first, std::uint64_t end,
                          bool keep_clusters = false);
   FragmentedRanges& fragmented();
+  HoleReservations& holes();
   void touch(const InodeRef& inode);  // its times are now, and go out with the next publication
   // Shrinks or grows. Bytes behind the new end are gone at once for readers; what that means in
   // etcd goes out with the next publication of the file, at the latest after dirty_age or by

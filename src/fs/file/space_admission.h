@@ -23,6 +23,7 @@ struct SpaceDemand {
   // and a program's call can start again. The kernel writes a mapped page only once.
   enum class Patience { kNone, kUntilRelease, kUnlimited };
   Patience patience = Patience::kUntilRelease;
+  std::uint64_t held = 0;  // further holes, whose blocks HoleReservations has
 };
 
 class SpaceAdmission {

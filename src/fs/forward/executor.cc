@@ -330,7 +330,7 @@ bool Executor::may_write_at(const InodeState& file, std::uint64_t offset,
   if (!d_.opens.has_writers(file.ino) && !d_.io.gets_new_blocks(file, offset, request_.data.size()))
     return false;
   // The kernel may have split a local append; see SplitAppends.
-  if (request_.append && d_.opens.has_cached_writers(file.ino)) return false;
+  if (request_.append && d_.kernel.may_split_append(file.ino)) return false;
   return admit() &&
          FileIo::pending_receipts(file) < WriteReceipts::limit(d_.stream.limits().txn_ops);
 }
@@ -394,7 +394,9 @@ Result<Reply> Executor::write() {
   pin.reset();
   // The sender may use the receipt's slot again, so even a refusal waits for the commit.
   if (receipt->withdrawn) return finish_change(*step, {.verdict = Verdict::kRefused});
-  return finish_change(*step, {.offset = written.offset});
+  Result<Reply> reply = finish_change(*step, {.offset = written.offset});
+  d_.data.announce_growth(file->ino);
+  return reply;
 }
 
 // Returns the step whose commit completes or withdraws the write.

@@ -69,7 +69,8 @@ bool QueryResponder::take_answer(const InodeState& file) {
 meta::Inode QueryResponder::describe(const InodeState& file) const {
   meta::Inode record = file.rec();
   record.size = file.size();
-  if (d_.io.is_dirty(file)) {  // st_blocks includes the buffered data
+  // st_blocks includes the buffered data, and what a mapping may have stored.
+  if (d_.io.is_dirty(file) || (record.extents.empty() && !record.external_extents)) {
     record.extents.clear();
     record.external_blocks = d_.io.blocks512(file) / (kBlockBytes / 512);
     record.external_extents = record.external_blocks > 0;

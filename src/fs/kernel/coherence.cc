@@ -112,6 +112,12 @@ void KernelCoherence::attributes_changed(Ino ino) { k_.d.kernel.invalidate_attri
 
 void KernelCoherence::changed_despite_error(Ino ino) { k_.copies.invalidate_in_background(ino); }
 
+void KernelCoherence::changed_despite_error(Ino file, std::uint64_t offset, std::uint64_t length) {
+  k_.sizes.note_unknown(file);
+  k_.d.kernel.invalidate_attributes(file);
+  if (length > 0) k_.pages.invalidate_touched(file, offset, length);
+}
+
 void KernelCoherence::data_lost(Ino file, std::uint64_t size) {
   k_.refused.invalidate(file, 0, size);
 }
@@ -188,6 +194,15 @@ void KernelCoherence::note_opened(const InodeState& file,
 
 bool KernelCoherence::has_current_size(Ino file) const { return k_.sizes.is_current(file); }
 
+void KernelCoherence::learn_growth(const Attr& file) {
+  if (const InodeRef locked = k_.d.cache.find_locked(file.ino))
+    k_.sizes.refresh(locked);
+  else if (!k_.sizes.has_at_least(file.ino, file.size))  // announcements can overtake each other
+    k_.sizes.refresh(file, rt::now());
+}
+
+void KernelCoherence::note_size_unknown(Ino file) { k_.sizes.note_unknown(file); }
+
 void KernelCoherence::refresh_size(const InodeRef& file) {
   const auto kept = k_.d.locks.reserve({{file->ino.family()}});
   k_.sizes.refresh(file);
@@ -195,6 +210,16 @@ void KernelCoherence::refresh_size(const InodeRef& file) {
 
 void KernelCoherence::note_closing(Ino file) {
   if (const InodeRef inode = k_.d.cache.find_file(file)) k_.shared.note_closing(*inode);
+  if (k_.d.opens.info(file)->user_handles > 1) return;
+  k_.split_writes.forget(file);
+  k_.sizes.note_closed(file);
+}
+
+void KernelCoherence::note_mappable(Ino file, bool writable) {
+  if (writable)
+    k_.holes.note_mappable(file);
+  else
+    k_.holes.forget(file);
 }
 
 void KernelCoherence::note_handle_used(Ino file, Handle handle) {
@@ -217,6 +242,23 @@ Result<void> KernelCoherence::prepare_fsync(Ino file, Handle handle) {
 }
 
 void KernelCoherence::wait_for_release(Ino file) { k_.gate.wait_for_end(file); }
+
+// Without a view of the caller, only a truncate that follows a refusal is suspect. With the right
+// size in the kernel, it removes no more than the failed call has added.
+KernelCoherence::Truncater KernelCoherence::truncater(const Caller& caller, Ino file,
+                                                      Handle handle) {
+  const bool suspect = k_.split_writes.take_failure(file, handle) && k_.sizes.may_be_stale(file);
+  const std::optional<bool> by_kernel = k_.d.kernel.truncates_after_write(caller.pid);
+  if (by_kernel) return *by_kernel ? Truncater::kKernel : Truncater::kProgram;
+  return suspect ? Truncater::kEither : Truncater::kProgram;
+}
+
+std::optional<std::uint64_t> KernelCoherence::size_without_failed_call(Ino file,
+                                                                       const SetAttr& sent) const {
+  const InodeRef inode = k_.d.cache.find_file(file);
+  if (!inode || k_.d.cache.is_changed_by_peers(file.family())) return std::nullopt;
+  return k_.split_writes.size_without_call(file, sent.handle, *sent.size, inode->size());
+}
 
 void KernelCoherence::before_truncate(InodeState& file, std::uint64_t size) {
   k_.copies.before_truncate(file, size);
@@ -252,6 +294,10 @@ void KernelCoherence::clean_mappings(Ino file) {
   const InodeRef inode = k_.d.cache.find_file(file);
   if (inode ? k_.copies.may_have_pages(*inode) : k_.copies.is_inherited(file))
     clean_pages(k_, {file});
+}
+
+void KernelCoherence::clean_holes(Ino file) {
+  if (k_.holes.are_cached(file)) clean_mappings(file);
 }
 
 std::map<Ino, bool> KernelCoherence::directory_locks() { return k_.d.kernel.directory_locks(); }
@@ -318,7 +364,10 @@ void KernelCoherence::announce_orphan(const InodeState& file, Time deadline) {
 
 // --- Locks
 
-void KernelCoherence::note_loaded(InodeState& inode) { k_.copies.note_loaded(inode); }
+void KernelCoherence::note_loaded(InodeState& inode) {
+  k_.copies.note_loaded(inode);
+  if (k_.copies.is_inherited(inode.ino)) k_.holes.note_inherited(inode.ino);
+}
 
 std::uint64_t KernelCoherence::bytes_lost_by_sharing(const InodeState& file) const {
   return k_.d.opens.may_be_mapped_writable(file.ino) ? KernelCopies::cached_bytes(file) : 0;
@@ -347,7 +396,10 @@ void KernelCoherence::note_released(FamilyState& fam, const LockRelease& release
     for (const InodeRef& file : fam.files.concerned_by(release)) {
       if (release.keep.files.at(file->ino.index()) == LockMode::kNone)
         k_.sizes.note_unlocked(*file);
-      if (release.lowers(file->ino)) k_.shared.note_lowered(*file);
+      if (!release.lowers(file->ino)) continue;
+      k_.shared.note_lowered(*file);
+      k_.split_writes.note_unlocked(file->ino);
+      k_.holes.forget(file->ino);
     }
   k_.gate.end(fam);
 }
@@ -360,7 +412,10 @@ void KernelCoherence::run_suspensions() {
   k_.d.lease.run([this] { k_.copies.invalidate_all(); });
 }
 
-void KernelCoherence::stop() { k_.retainer.stop(); }
+void KernelCoherence::stop() {
+  k_.retainer.stop();
+  k_.holes.stop();
+}
 
 void KernelCoherence::on_fenced() {
   k_.gate.wake();

@@ -18,6 +18,7 @@
 #include "fs/kernel/found_names.h"
 #include "fs/kernel/kernel_cache.h"
 #include "fs/kernel/pending_io.h"
+#include "fs/kernel/split_writes.h"
 #include "fs/legacy.h"
 #include "fs/lifecycle/request_context.h"
 #include "fs/open/open_file_table.h"
@@ -78,6 +79,8 @@ class KernelCoherence {
   // Changes that the kernel does not expect.
   void attributes_changed(Ino ino);
   void changed_despite_error(Ino ino);
+  // A call that fails may have changed a part of this range. Blocks until its pages are gone.
+  void changed_despite_error(Ino file, std::uint64_t offset, std::uint64_t length);
   void data_lost(Ino file, std::uint64_t size);
   // An entry that no request has added or removed. Returns the argument for expire_name(), which
   // blocks until the kernel knows of the change.
@@ -90,12 +93,15 @@ class KernelCoherence {
   // Open files.
   LockMode lock_to_open(Ino file, int open_flags) const;  // valid until the caller blocks
   bool must_bypass_cache(Ino file, int open_flags) const;
-  void note_closing(Ino file);  // a program's descriptor, which is still listed
+  void note_closing(Ino file);                  // a program's descriptor, which is still listed
+  void note_mappable(Ino file, bool writable);  // at the first O_RDWR open and the last such close
   // An OPEN that waits can outdate the size that the kernel has just been told. note_opened() takes
   // what cached_size() returned when the request arrived.
   std::optional<std::uint64_t> cached_size(Ino file) const;
   void note_opened(const InodeState& file, std::optional<std::uint64_t> size_at_arrival);
-  bool has_current_size(Ino file) const;    // false if another node may have resized it
+  bool has_current_size(Ino file) const;  // false if another node may have resized it
+  void learn_growth(const Attr& file);    // from the holder of its lock; may block
+  void note_size_unknown(Ino file);
   void refresh_size(const InodeRef& file);  // under the file's lock; may block
   void note_handle_used(Ino file, Handle handle);
   void note_no_write_in_progress(Ino file);  // the kernel has sent FSYNC or the last RELEASE
@@ -105,6 +111,12 @@ class KernelCoherence {
   Result<void> take_write_error(Ino file, Handle handle);
   Result<void> prepare_fsync(Ino file, Handle handle);
   void wait_for_release(Ino file);  // only the latter
+  // Who has asked for a SETATTR of the size through a descriptor. The kernel sends the same request
+  // after a failed direct write. Blocks.
+  enum class Truncater { kProgram, kKernel, kEither };
+  Truncater truncater(const Caller& caller, Ino file, Handle handle);
+  // For the kernel's: the size without the bytes of the failed call, if the file has any of them.
+  std::optional<std::uint64_t> size_without_failed_call(Ino file, const SetAttr& sent) const;
   // The caller pins the file. Both may block.
   void before_truncate(InodeState& file, std::uint64_t size);
   void before_growth(InodeState& file, std::uint64_t size);
@@ -114,6 +126,7 @@ class KernelCoherence {
   void write_back_mappings(Ino file);
   void write_back_mappings(Ino file, std::uint64_t offset, std::uint64_t length);
   void clean_mappings(Ino file);          // keeps the pages; needs the kernel's inode lock
+  void clean_holes(Ino file);             // the same, if a mapping may have stored into a hole
   std::map<Ino, bool> directory_locks();  // see KernelCache; blocks
 
   // The kernel's references to inodes (docs/architecture/inode-lifetime.md).
@@ -242,13 +255,13 @@ class KernelCoherence::Read {
    public:
     Pass(Read& read, const InodeRef& file);
     bool admitted() const { return admitted_; }
-    bool complete();  // true: the data may be sent
+    bool complete();  // true: the data may be sent; does not block
 
    private:
     bool has_lock() const;
 
     Read& read_;
-    InodeState& file_;
+    const InodeRef& file_;
     const Pin pin_;
     FamilyState& family_;
     std::unique_ptr<cluster::LockService::Reservation> kept_;  // guarantees progress
@@ -262,6 +275,8 @@ class KernelCoherence::Read {
   // The program expects caching, but its descriptor bypasses the page cache.
   bool wants_copy() const { return wants_copy_; }
   bool has_turn(const InodeState& file);
+  // After a pass that did not complete. Fails if a page fault finds no room for its holes. Blocks.
+  Result<void> reserve_holes(const InodeRef& file);
 
  private:
   LockMode needed_lock() const;
@@ -274,6 +289,8 @@ class KernelCoherence::Read {
   const bool direct_;
   const OpenFileTable::Transfer transfer_;
   bool wants_copy_ = false;
+  bool lacks_room_ = false;      // for the holes of the last pass
+  unsigned waits_for_room_ = 2;  // that remain
   std::optional<PendingIo::Scope> pending_;
   LockMode mode_ = LockMode::kNone;
   std::uint64_t file_size_ = UINT64_MAX;
@@ -290,6 +307,13 @@ class KernelCoherence::Write {
   std::uint64_t expected_offset() const { return expected_; }  // valid after is_ready()
 
   Result<void> begin();  // may block
+  // The kernel does not pass RWF_APPEND and RWF_NOAPPEND on. They matter only if the kernel's
+  // offset may not be the end of the file.
+  bool depends_on_call() const;
+  // Whether the call appends. Fails if it has a flag that cannot be seen. Blocks.
+  Result<bool> ask_caller(std::int32_t thread);
+  std::optional<Reason> refusal_of_call() const;  // the error of its previous part
+  bool continues_append() const;                  // so it must not be forwarded
   // While the file is being locked. A request that an existing pin waits for uses that pin.
   InodeRef pinned_file() const;
   bool may_wait_for_lock() const { return !buffered() || hidden_; }
@@ -300,14 +324,19 @@ class KernelCoherence::Write {
   // Under the caller's pin. All may block.
   void prepare(InodeState& file);
   Result<void> complete(const InodeRef& file, std::uint64_t stored_at);
-  // Returns the reply to a write that cannot be stored.
-  Result<std::size_t> refuse(const InodeRef& file, Reason cause);
+  // Returns the reply to a writeback that cannot be stored.
+  Result<std::size_t> lose(const InodeRef& file, Reason cause);
+
+  // Precedes the reply to any other write that has failed. May block.
+  void refuse(Reason cause);
 
  private:
   friend class ForwardingCoherence;
 
   bool buffered() const { return !w_.mapped && !direct_; }
   std::uint64_t expected_end() const { return expected_ + w_.data.size(); }
+  SplitWrites::Part part() const { return {handle_, w_.offset, w_.data.size()}; }
+  InodeRef locked_file() const;  // null without the exclusive lock
   void hide_pages();
   void flush_page_cache(const InodeState& file);
 
@@ -315,11 +344,13 @@ class KernelCoherence::Write {
   const Ino ino_;
   const Handle handle_;
   const WriteRequest& w_;
-  const bool direct_;
+  const bool direct_;    // by the descriptor
+  const bool bypassed_;  // that, or O_DIRECT
   const OpenFileTable::Transfer transfer_;
   std::optional<PendingIo::Scope> pending_;
   std::uint64_t expected_ = w_.offset;  // where a direct write will probably land
-  bool hidden_ = false, requeued_ = false;
+  std::uint64_t old_size_ = 0;          // of the file, from prepare() on
+  bool hidden_ = false, requeued_ = false, asked_ = false;
 };
 
 }  // namespace etcfs::fs

@@ -56,7 +56,7 @@ bool KernelCoherence::Read::has_turn(const InodeState& file) {
 
 KernelCoherence::Read::Pass::Pass(Read& read, const InodeRef& file)
     : read_(read),
-      file_(*file),
+      file_(file),
       pin_(read.k_.d.cache, file, Pin::For::kRead),
       family_(read.k_.d.cache.family(file->ino.family())) {
   KernelParts& k = read.k_;
@@ -75,16 +75,32 @@ KernelCoherence::Read::Pass::Pass(Read& read, const InodeRef& file)
 // After the close, a reply would be cached behind the invalidation pass. A direct READ caches
 // nothing, and its pin keeps the lock. The file may have been opened O_RDWR during the READ.
 bool KernelCoherence::Read::Pass::has_lock() const {
-  return read_.direct_ || meta::covers(read_.k_.d.cache.file_lock(file_.ino), read_.needed_lock());
+  return read_.direct_ || meta::covers(read_.k_.d.cache.file_lock(file_->ino), read_.needed_lock());
 }
 
 bool KernelCoherence::Read::Pass::complete() {
   KernelParts& k = read_.k_;
-  if (!has_lock() || file_.gone() || read_.follows_write() || !k.d.lease.valid()) return false;
+  if (!has_lock() || file_->gone() || read_.follows_write() || !k.d.lease.valid()) return false;
   if (read_.direct_) return true;
+  read_.lacks_room_ = !k.holes.admit(file_, read_.offset_, read_.end_,
+                                     /*without_room=*/read_.waits_for_room_ == 0);
+  if (read_.lacks_room_) return false;
   ReleaseGate::note_read(family_);
-  k.copies.note_read(file_, read_.offset_, read_.end_);
+  k.copies.note_read(*file_, read_.offset_, read_.end_);
   return true;
+}
+
+// Only a page fault waits for room, and gets SIGBUS without. Any other READ gets its zeros.
+Result<void> KernelCoherence::Read::reserve_holes(const InodeRef& file) {
+  if (!std::exchange(lacks_room_, false)) return {};
+  pending_->admit(LockMode::kNone);
+  const RequestContext* context = RequestContext::current();
+  if (!context || !k_.d.kernel.is_faulting(context->caller())) {
+    waits_for_room_ = 0;
+    return {};
+  }
+  --waits_for_room_;
+  return k_.holes.reserve(file, offset_, end_);
 }
 
 KernelCoherence::Write::Write(KernelCoherence& kernel, Ino ino, Handle handle,
@@ -94,29 +110,71 @@ KernelCoherence::Write::Write(KernelCoherence& kernel, Ino ino, Handle handle,
       handle_(handle),
       w_(request),
       direct_(!request.mapped && k_.d.opens.is_direct(handle)),
+      bypassed_(direct_ || request.bypasses_cache),
       transfer_(k_.d.opens, ino) {
   kernel.note_handle_used(ino, handle);
 }
 
 Result<void> KernelCoherence::Write::begin() {
   if (w_.mapped) k_.d.opens.note_mapped_write(ino_);
-  Result<void> allowed;
-  if (!w_.mapped)
-    allowed = k_.d.opens.check_change(ino_, handle_);
-  else if (k_.d.opens.refuses_mapped_pages(ino_))
-    allowed = Reason::kIo;
-  if (!allowed && !direct_) k_.refused.invalidate(ino_, w_.offset, w_.data.size());
-  ETCFS_CHECK(allowed);
+  if (w_.mapped && k_.d.opens.refuses_mapped_pages(ino_)) {
+    k_.refused.invalidate(ino_, w_.offset, w_.data.size());
+    return Reason::kIo;
+  }
   pending_.emplace(
       k_.pending, PendingIo::kWrite, ino_,
       PendingRequest{
           .begin = w_.offset, .end = expected_end(), .direct = direct_, .writeback = w_.mapped});
+  if (!w_.mapped) ETCFS_CHECK(k_.d.opens.check_change(ino_, handle_));
   if (w_.mapped && k_.d.stream.fenced()) {  // other nodes may have written there since
     if (k_.d.losses) k_.d.losses->record_refused_pages(ino_);
     return Reason::kIo;
   }
   if (buffered() && k_.d.lease.suspended()) hide_pages();
   return {};
+}
+
+InodeRef KernelCoherence::Write::locked_file() const {
+  return k_.d.cache.file_lock(ino_) == LockMode::kExclusive ? k_.d.cache.find_file(ino_) : nullptr;
+}
+
+// At the true end, only another node's write between two parts of the call makes a difference.
+bool KernelCoherence::Write::depends_on_call() const {
+  if (asked_ || w_.mapped) return false;
+  if (!w_.append && k_.split_appends.expects_more(ino_)) return true;
+  const InodeRef file = locked_file();
+  if (!file || w_.offset != file->size())
+    return w_.append || k_.sizes.may_have_been(ino_, w_.offset);
+  if (w_.append) return false;
+  return k_.d.cache.is_changed_by_peers(ino_.family()) ||
+         (SplitAppends::may_be_first_part(w_.offset, w_.data.size(), bypassed_) &&
+          k_.d.cache.family(ino_.family()).peers.is_open(ino_));
+}
+
+// An asynchronous append has the kernel's size as its offset. If that size is known to be right, a
+// smaller offset means RWF_NOAPPEND. An overwrite on that evidence alone could destroy records.
+Result<bool> KernelCoherence::Write::ask_caller(std::int32_t thread) {
+  using enum KernelCache::Placement;
+  asked_ = true;
+  const KernelCache::Placement placement = k_.d.kernel.placement_of(thread, ino_);
+  if (placement == kAtEnd || placement == kAtOffset) return placement == kAtEnd;
+  const InodeRef file = placement == kHidden && w_.append ? locked_file() : nullptr;
+  if (!file || w_.offset >= file->size() || k_.sizes.may_be_stale(ino_) ||
+      k_.d.cache.is_changed_by_peers(ino_.family()))
+    return w_.append;
+  k_.sizes.confirm(file);  // O_TRUNC lowers the kernel's size without its lock
+  return Reason::kNotSupported;
+}
+
+bool KernelCoherence::Write::continues_append() const {
+  return w_.append && (bypassed_ || w_.offset % kBlockBytes == 0) &&
+         k_.split_appends.expects_more(ino_);
+}
+
+// The call fails as a whole, and its later parts must not close the gap.
+std::optional<Reason> KernelCoherence::Write::refusal_of_call() const {
+  const InodeRef file = w_.append && bypassed_ ? locked_file() : nullptr;
+  return file ? k_.split_writes.refusal_before(ino_, part(), file->size()) : std::nullopt;
 }
 
 // While a buffered write waits, local readers must not see bytes that the file does not have yet.
@@ -128,9 +186,7 @@ void KernelCoherence::Write::hide_pages() {
 // A writeback and the second part of a split append must not wait for a lock release, because the
 // release waits for a pin that waits for them.
 InodeRef KernelCoherence::Write::pinned_file() const {
-  const bool second_part =
-      w_.append && !direct_ && w_.offset % kBlockBytes == 0 && k_.split_appends.expects_more(ino_);
-  return w_.mapped || second_part ? k_.d.cache.pinned_for_change(ino_) : nullptr;
+  return w_.mapped || continues_append() ? k_.d.cache.pinned_for_change(ino_) : nullptr;
 }
 
 // The kernel invalidates the range before a direct write, but a READ can bring a page back. A
@@ -152,6 +208,7 @@ bool KernelCoherence::Write::is_ready(const InodeRef& file) {
 }
 
 void KernelCoherence::Write::prepare(InodeState& file) {
+  old_size_ = file.size();
   if (direct_) flush_page_cache(file);
   k_.d.opens.note_written(ino_);
   k_.shared.note_written(ino_);
@@ -174,6 +231,10 @@ void KernelCoherence::Write::flush_page_cache(const InodeState& file) {
 Result<void> KernelCoherence::Write::complete(const InodeRef& file, std::uint64_t stored_at) {
   const std::size_t size = w_.data.size();
   const bool moved = stored_at != w_.offset;
+  if (w_.append) k_.split_appends.appended(file, w_.offset, size, bypassed_);
+  if (w_.mapped) k_.holes.note_written_back(file);
+  if (!w_.mapped) k_.sizes.note_write(ino_, w_.offset + size);
+  if (bypassed_) k_.split_writes.note_stored(ino_, part(), stored_at, old_size_, file->size());
   if (direct_ && stored_at != expected_) k_.pages.invalidate_touched(ino_, stored_at, size);
   if (buffered() && (moved || hidden_ || k_.d.cache.file_lock(ino_) != LockMode::kExclusive))
     k_.pages.invalidate_covered(ino_, w_.offset, size);
@@ -181,21 +242,33 @@ Result<void> KernelCoherence::Write::complete(const InodeRef& file, std::uint64_
   if (moved && k_.d.opens.is_open(ino_)) {
     k_.d.kernel.invalidate_attributes(ino_);
     k_.sizes.note_unknown(ino_);
-    if (direct_ && stored_at > w_.offset) k_.sizes.refresh(file);
   }
+  // With the right size, later writes need no look at their caller, which may never sleep.
+  if (moved ? direct_ && stored_at > w_.offset : bypassed_ && asked_) k_.sizes.refresh(file);
   if (!w_.mapped && !k_.d.lease.valid()) {
     k_.d.lease.invalidate_again();  // local readers could see the pages during the wait
     ETCFS_CHECK(k_.d.lease.wait());
     k_.copies.note_pages(*file);  // that invalidation has cleared the mark
   }
-  if (w_.append && !direct_) k_.split_appends.appended(file, w_.offset, size);
   return {};
 }
 
-Result<std::size_t> KernelCoherence::Write::refuse(const InodeRef& file, Reason cause) {
-  if (w_.mapped) return k_.refused.lose(file, w_.offset, w_.data, cause);
-  if (!direct_) k_.refused.invalidate(ino_, w_.offset, w_.data.size());
-  return cause;
+Result<std::size_t> KernelCoherence::Write::lose(const InodeRef& file, Reason cause) {
+  return k_.refused.lose(file, w_.offset, w_.data, cause);
+}
+
+// The kernel has copied a buffered write into its cache. A last page that was not cached stays
+// locked and unreadable, and the attempt to invalidate it would only cost time.
+void KernelCoherence::Write::refuse(Reason cause) {
+  const InodeRef file = locked_file();
+  if (bypassed_) {
+    k_.split_writes.note_failure(ino_, handle_);
+    if (file) k_.split_writes.note_refused(ino_, part(), file->size(), cause);
+  } else if (file && !k_.copies.may_have_pages(*file, w_.offset)) {
+    k_.pages.invalidate_covered(ino_, w_.offset, w_.data.size());
+  } else {
+    k_.pages.invalidate_touched(ino_, w_.offset, w_.data.size());
+  }
 }
 
 KernelCoherence::Write::Write(KernelCoherence& kernel, Ino ino, const WriteRequest& request)
@@ -204,6 +277,7 @@ KernelCoherence::Write::Write(KernelCoherence& kernel, Ino ino, const WriteReque
       handle_(0),
       w_(request),
       direct_(true),
+      bypassed_(true),
       transfer_(k_.d.opens, ino) {}
 
 }  // namespace etcfs::fs

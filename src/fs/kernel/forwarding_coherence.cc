@@ -49,6 +49,7 @@ void ForwardingCoherence::before_sending(Write& request) {
 }
 
 void ForwardingCoherence::after_sending(const Write& request, std::uint64_t stored_at) {
+  k_.sizes.note_write(request.ino_, request.w_.offset + request.w_.data.size());
   if (stored_at == request.w_.offset)
     k_.sizes.note_grown(request.ino_, stored_at + request.w_.data.size());
   else
@@ -65,11 +66,15 @@ void ForwardingCoherence::after_sending(const Write& request, std::uint64_t stor
 bool ForwardingCoherence::complete_for_sender(const Write& request, const InodeRef& file,
                                               std::uint64_t stored_at, bool resized,
                                               const std::function<void()>& on_stall) {
+  k_.split_writes.note_unlocked(request.ino_);
   if (resized) k_.sizes.note_unknown(request.ino_);
-  if (!k_.copies.may_have_pages(*file) && !k_.d.opens.has_cached_writers(request.ino_))
-    return false;
+  if (!k_.copies.may_have_pages(*file) && !k_.d.opens.has_cached_writers(request.ino_)) {
+    const bool followed = resized && k_.d.opens.has_readers(request.ino_);
+    if (followed) k_.sizes.refresh(file);
+    return followed;
+  }
   k_.pages.invalidate_touched(request.ino_, stored_at, request.w_.data.size(), on_stall);
-  // Any page may lead its reader beyond the old end. Without pages, the next READ teaches the size.
+  // Any page may lead its reader beyond the old end.
   const bool refreshes = resized && k_.d.opens.is_open(request.ino_);
   if (resized && !(refreshes && k_.sizes.refresh(file)))
     k_.pages.invalidate_touched(request.ino_, 0, file->size(), on_stall);
@@ -80,6 +85,10 @@ void ForwardingCoherence::before_forwarded_read(const InodeState& file, std::uin
                                                 std::uint64_t length) {
   if (length > 0 && k_.d.opens.may_be_mapped_writable(file.ino) && k_.copies.may_have_pages(file))
     k_.pages.invalidate_touched(file.ino, offset, length);
+}
+
+bool ForwardingCoherence::may_split_append(Ino file) const {
+  return k_.d.opens.has_cached_writers(file) || k_.split_appends.expects_more(file);
 }
 
 bool ForwardingCoherence::may_cache_names(const FamilyState& dir) {

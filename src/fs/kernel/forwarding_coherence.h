@@ -37,6 +37,7 @@ class ForwardingCoherence : public KernelCoherence {
   // the new size.
   bool complete_for_sender(const Write& request, const InodeRef& file, std::uint64_t stored_at,
                            bool resized, const std::function<void()>& on_stall);
+  bool may_split_append(Ino file) const;  // a local one, between whose parts nothing may land
   void before_forwarded_removal(Ino file);
   void after_forwarded_chmod(InodeState& directory);  // which changes its ACL too
   static bool may_cache_names(const FamilyState& dir);

@@ -73,6 +73,21 @@ class KernelCache {
   virtual bool only_checks_permissions(std::int32_t /*pid*/) const { return false; }
   // The same, if the directory is the one on which its call acts, and not one on the way there.
   virtual bool checks_target_directory(std::int32_t /*pid*/) const { return false; }
+  // The next three wait until the thread sleeps, which blocks.
+  // Where the call that has sent a WRITE of this file wants its data.
+  enum class Placement {
+    kByDescriptor,  // as O_APPEND says; also if the thread is not visible
+    kAtEnd,         // RWF_APPEND
+    kAtOffset,      // RWF_NOAPPEND
+    kHidden         // an asynchronous call, whose flags cannot be seen
+  };
+  virtual Placement placement_of(std::int32_t /*pid*/, Ino /*file*/) const {
+    return Placement::kByDescriptor;
+  }
+  // Whether the kernel has sent a SETATTR after a failed direct write. Nothing: unknown.
+  virtual std::optional<bool> truncates_after_write(std::int32_t /*pid*/) const { return false; }
+  // True only if the thread waits in a page fault of a mapped file.
+  virtual bool is_faulting(std::int32_t /*pid*/) const { return false; }
   // A descriptor that was opened for direct I/O can still be mapped shared.
   virtual bool maps_direct() const = 0;
 };

@@ -6,12 +6,14 @@
 
 #include "fs/kernel/cached_replies.h"
 #include "fs/kernel/inherited_copies.h"
+#include "fs/kernel/mapped_holes.h"
 #include "fs/kernel/refused_pages.h"
 #include "fs/kernel/release_gate.h"
 #include "fs/kernel/reply_builder.h"
 #include "fs/kernel/second_walks.h"
 #include "fs/kernel/shared_files.h"
 #include "fs/kernel/split_appends.h"
+#include "fs/kernel/split_writes.h"
 #include "fs/options.h"
 
 namespace etcfs::fs {
@@ -58,6 +60,8 @@ struct KernelParts {
   RefusedPages refused{{d.stream, d.losses, d.io, d.lifecycle, d.opens, pages}};
   SharedFiles shared{d.opens, d.sharing.tuning(), d.options.direct_rdwr};
   SplitAppends split_appends{{d.lifecycle, d.cache}};
+  SplitWrites split_writes;
+  MappedHoles holes{{d.stream, d.kernel, d.io, d.lifecycle, d.cache, d.opens, pages, copies}};
   ReleaseGate gate{{d.stream, d.locks, d.kernel, d.cache, d.opens, pending, pages, copies, cached,
                     retainer, shared}};
 };

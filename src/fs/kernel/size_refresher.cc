@@ -7,6 +7,22 @@ bool SizeRefresher::is_current(Ino ino) const {
   return !info || (!info->refreshing_ && info->size_ == KernelSize::kCurrent);
 }
 
+std::uint64_t SizeRefresher::lowest(Ino ino) const {
+  if (const auto it = lowest_.find(ino); it != lowest_.end()) return it->second;
+  return is_current(ino) ? kNoStaleSize : 0;
+}
+
+void SizeRefresher::doubt(Ino ino, std::uint64_t size) {
+  if (d_.opens.open_by_user(ino)) lowest_.insert_or_assign(ino, std::min(lowest(ino), size));
+}
+
+void SizeRefresher::note_write(Ino ino, std::uint64_t end) {
+  if (is_current(ino))
+    lowest_.erase(ino);
+  else
+    lowest_.insert_or_assign(ino, std::max(lowest(ino), end));
+}
+
 bool SizeRefresher::refresh(const InodeRef& inode) {
   const Pin pin(d_.cache, inode, Pin::For::kRead);
   const Ino ino = inode->ino;
@@ -15,6 +31,7 @@ bool SizeRefresher::refresh(const InodeRef& inode) {
     return !info || !info->refreshing_;
   });
   if (is_current(ino)) return true;
+  doubt(ino, inode->size());
   KernelSize* info = d_.opens.kernel_size(ino);
   if (info->size_ == inode->size()) {
     info->size_ = KernelSize::kCurrent;
@@ -45,6 +62,7 @@ bool SizeRefresher::refresh(const Attr& attributes, Time asked_at) {
   KernelSize* info = d_.opens.kernel_size(ino);
   if (!info) return true;
   if (d_.cache.file_lock(ino) != LockMode::kNone) return false;
+  doubt(ino, attributes.size);
   if (info->size_ == attributes.size) {
     info->asked_at_ = std::max(info->asked_at_, asked_at);
     return true;
@@ -72,11 +90,13 @@ Result<AttrReply> SizeRefresher::being_taught(Ino ino) const {
 }
 
 void SizeRefresher::note_opened(Ino ino, std::optional<std::uint64_t> size) {
+  doubt(ino, size.value_or(0));
   std::uint64_t& known = d_.opens.kernel_size(ino)->size_;
   if (known == KernelSize::kCurrent) known = size.value_or(KernelSize::kUnknown);
 }
 
 void SizeRefresher::note_told(Ino ino, std::uint64_t size) {
+  doubt(ino, size);
   if (KernelSize* info = d_.opens.kernel_size(ino); info && info->size_ != size)
     info->set_unknown();
 }

@@ -25,11 +25,18 @@ class SizeRefresher {
   // Precedes any reply that reports the size or the end of the file. The node holds the file's
   // lock. May block. Returns false if the kernel's size may still be wrong.
   bool refresh(const InodeRef& inode);
+  // Tells the kernel a size that it should have already. May block.
+  void confirm(const InodeRef& inode) {
+    const Pin pin(d_.cache, inode, Pin::For::kRead);
+    d_.kernel.teach_size(inode->ino, inode->size(), rt::now() + kTimeout);
+  }
   void note_unknown(Ino ino) {
+    doubt(ino, 0);
     if (KernelSize* info = d_.opens.kernel_size(ino)) info->set_unknown();
   }
   // The file's lock is released, so other nodes can resize it from now on.
   void note_unlocked(const InodeState& file) {
+    doubt(file.ino, file.size());
     if (KernelSize* info = d_.opens.kernel_size(file.ino))
       info->size_ = is_current(file.ino) ? file.size() : KernelSize::kUnknown;
   }
@@ -37,6 +44,11 @@ class SizeRefresher {
   // The same for a file without a lock, and the reply to a forwarded request that was sent at
   // `asked_at`. The kernel's questions meanwhile get being_taught().
   bool refresh(const Attr& attributes, Time asked_at);
+  bool has_at_least(Ino ino, std::uint64_t size) const {
+    const KernelSize* info = d_.opens.kernel_size(ino);
+    return !info ||
+           (!info->refreshing_ && info->size_ < KernelSize::kUnknown && info->size_ >= size);
+  }
   Result<AttrReply> being_taught(Ino ino) const;
   // The file was opened without a lock. `size` is the kernel's, if that is known.
   void note_opened(Ino ino, std::optional<std::uint64_t> size);
@@ -44,12 +56,26 @@ class SizeRefresher {
   void note_told(Ino ino, std::uint64_t size);
   void note_grown(Ino ino, std::uint64_t end);
 
+  // A write call takes the kernel's size before it sends its request, so the next one may still use
+  // a size that has been refreshed since.
+  bool may_be_stale(Ino ino) const { return lowest(ino) != kNoStaleSize; }
+  bool may_have_been(Ino ino, std::uint64_t stale_size) const { return stale_size >= lowest(ino); }
+  void note_write(Ino ino, std::uint64_t end);  // it has succeeded; `end` is by the kernel's offset
+  void note_closed(Ino ino) { lowest_.erase(ino); }
+
  private:
+  static constexpr std::uint64_t kNoStaleSize = UINT64_MAX;
+
+  // No stale size that the kernel has had since the last write is smaller.
+  std::uint64_t lowest(Ino ino) const;
+  void doubt(Ino ino, std::uint64_t size);  // precedes each change of a KernelSize
+
   static constexpr Nanos kTimeout = 50ms, kRetryDelay = 500ms;
 
   const Deps d_;
   rt::Condition refreshed_;
   std::map<Ino, Attr> taught_;
+  std::map<Ino, std::uint64_t> lowest_;  // of open files
 };
 
 }  // namespace etcfs::fs

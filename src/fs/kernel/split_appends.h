@@ -1,8 +1,12 @@
 // SplitAppends keeps a file's lock between the two WRITE requests of one append.
 //
 // The kernel splits a write through the page cache after a partly written page that it has not
-// cached, and does not say that more follows. Another node's append could land between the parts.
+// cached. It splits a direct write whose buffer spans more pages than a request has, as an
+// unaligned MiB does. It does not say that more follows. Another node's append could land between
+// the parts.
 #pragma once
+
+#include <unistd.h>
 
 #include <cstdint>
 #include <map>
@@ -21,10 +25,17 @@ class SplitAppends {
   };
   explicit SplitAppends(const Deps& deps) : d_(deps) {}
 
-  // Records a cached append, at the kernel's offset. The caller pins the file.
-  void appended(const InodeRef& file, std::uint64_t offset, std::size_t size) {
+  static bool may_be_first_part(std::uint64_t offset, std::size_t size, bool direct) {
+    static const auto page = static_cast<std::size_t>(::getpagesize());
+    if (direct) return size > kMiB - page && size < kMiB;
+    return offset % kBlockBytes != 0 && (offset + size) % kBlockBytes == 0;
+  }
+  // Records an append, at the kernel's offset. The caller pins the file.
+  void appended(const InodeRef& file, std::uint64_t offset, std::size_t size, bool direct) {
+    // A series of such appends must not keep the lock for ever.
+    const bool continued = direct && expects_more(file->ino);
     end(file->ino);
-    if (offset % kBlockBytes == 0 || (offset + size) % kBlockBytes != 0) return;
+    if (continued || !may_be_first_part(offset, size, direct)) return;
     const auto ended = open_[file->ino] = std::make_shared<rt::Future<bool>>();
     d_.lifecycle.spawn([this, ended, ino = file->ino, pin = std::make_shared<Pin>(d_.cache, file)] {
       ended->wait_until(rt::now() + kLongestGap);

@@ -18,6 +18,8 @@ constexpr Nanos kCheckInterval = 40ms;
 OpenReply FileOpener::open(Ino ino, int flags, bool directory) {
   const bool direct = !directory && d_.kernel.must_bypass_cache(ino, flags);
   const Handle handle = d_.opens.open(ino, flags, directory, direct);
+  if (may_map_writable(flags) && d_.opens.info(ino)->read_writers == 1)
+    d_.kernel.note_mappable(ino, true);
   if (flags & kOpenForExec) d_.open_refs.publish_execution(ino, *d_.opens.info(ino));
   // The kernel's cache is valid under the lock, and is invalidated at its release.
   return {.handle = handle, .keep_cache = true, .direct_io = direct, .cache_readdir = directory};
@@ -33,6 +35,7 @@ Result<void> FileOpener::close(Handle handle) {
     if (d_.opens.info(ino)->user_handles == 1) d_.kernel.retain(ino);
   }
   const OpenInfo rest = d_.opens.close(handle);
+  if (may_map_writable(flags) && rest.read_writers == 0) d_.kernel.note_mappable(ino, false);
   if (flags & kOpenForExec) d_.open_refs.publish_execution(ino, rest);
   if (rest.handles > 0 || ino.is_directory()) return {};
   if (rest.published) {

@@ -322,6 +322,20 @@ Result<void> QuotaEscrow::obtain_all(const QuotaScope& scope, Amount more, std::
   return {};
 }
 
+bool QuotaEscrow::may_overdraw(const QuotaScope& scope, Amount more, Time deadline) {
+  const auto allows = [&](const QuotaId& id) {
+    constexpr auto kOverdraft = static_cast<std::int64_t>(kOverdraftBytes / kBlockBytes);
+    const Result<Usage> found = usage(id, deadline);
+    return found && (found->limit.blocks == 0 ||
+                     found->used.blocks + more.blocks <= found->limit.blocks + kOverdraft);
+  };
+  if (!d_.ledger.admits_mapped_overwrite(scope.volume) || !allows(scope.volume)) return false;
+  return !d_.ledger.counts_owners(scope.volume) ||
+         std::ranges::all_of(scope.owners(), [&](const QuotaId& id) {
+           return d_.ledger.owner_fits(id, owner_part(more, 0)) || allows(id);
+         });
+}
+
 Result<void> QuotaEscrow::obtain_one(const QuotaId& id, Amount more) {
   Revision first_recall;
   for (unsigned recalls = 0;; ++recalls) {

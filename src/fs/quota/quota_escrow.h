@@ -51,6 +51,10 @@ class QuotaEscrow {
   Result<void> obtain(const QuotaId& id, Amount more);
   Result<void> obtain_all(const QuotaScope& scope, Amount more,
                           std::int64_t owned = 0);  // the same for each of them
+  // After kQuota, for stores through a mapping that the program has made already. They may exceed
+  // each limit of blocks by kOverdraftBytes.
+  static constexpr std::uint64_t kOverdraftBytes = 8 * kMiB;
+  bool may_overdraw(const QuotaScope& scope, Amount more, Time deadline);
   // Has the allowance stored, and waits for that briefly and at most until `deadline`, so that
   // overwrites do not depend on etcd.
   void learn_overwrite_mode(VolumeId volume, Time deadline);

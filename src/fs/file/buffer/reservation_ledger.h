@@ -35,6 +35,10 @@ class ReservationLedger {
       ETCFS_ASSERT(blocks <= blocks_);
       blocks_ -= blocks;
     }
+    void move_to(Reservation& other, std::uint64_t blocks) {  // of the same file
+      hand_over(blocks);
+      other.blocks_ += blocks;
+    }
     void reset() { ledger_.release(inode_, std::exchange(blocks_, 0)); }
 
    private:
@@ -93,6 +97,13 @@ class ReservationLedger {
   // For accepted data that can no longer be written in place. May block.
   Result<void> reserve_for_redirect(Reservation& into, std::uint64_t blocks) {
     ETCFS_CHECK(space_.reserve(blocks));
+    into.add(blocks);
+    return {};
+  }
+  // For stores through a mapping that have found no room: half of the overwrite reserve. May block.
+  Result<void> overdraw(Reservation& into, std::uint64_t blocks) {
+    into.reset();
+    ETCFS_CHECK(space_.reserve_without_asking(blocks, space_.overwrite_reserve() / 2));
     into.add(blocks);
     return {};
   }

@@ -57,8 +57,9 @@ struct FileWriter::Plan {
   ClusterPadder::Padding padding;
   bool pads = true;
   bool forwarded = false;
-  bool mapped = false;  // the writeback of stores that a program has made already
-  bool remaps = false;  // it changes the extents
+  bool mapped = false;     // the writeback of stores that a program has made already
+  bool remaps = false;     // it changes the extents
+  bool overdraws = false;  // its quota
 };
 
 bool FileWriter::Plan::fits_full_etcd(double fill) const {
@@ -255,30 +256,40 @@ Result<void> FileWriter::prepare(const InodeRef& inode, Plan& plan) {
       continue;
     }
     const SpaceDemand demand = demand_of(*inode, plan);
-    plan.remaps = plan.has_bytes() && (demand.blocks > 0 || plan.ends_unwritten());
+    plan.remaps = plan.has_bytes() && (demand.blocks + demand.held > 0 || plan.ends_unwritten());
     if (plan.remaps && metadata_full() && !plan.fits_full_etcd(etcd_fill())) {
       // The owner of an arena needs no extent to write in place.
       const auto ranges = d_.policy.writable_by_owner(*inode, plan.first, plan.end);
-      if (ranges.empty() || demand.growth > 0 || demand.blocks == 0) return Reason::kMetadataFull;
+      if (ranges.empty() || demand.growth + demand.held > 0 || demand.blocks == 0)
+        return Reason::kMetadataFull;
       if (!plan.mapped) {  // otherwise write() asks for the arenas without waiting
         ETCFS_CHECK(d_.space.request_arenas(ranges));
         if (demand_of(*inode, plan).blocks >= demand.blocks) return Reason::kMetadataFull;
         continue;
       }
     }
-    if (const Amount quota = quota_of(*inode, plan, demand);
-        !d_.ledger.within_quota(*inode, quota)) {
-      plan.reservation.reset();
-      const Result<void> obtained = d_.ledger.obtain_quota(*inode, quota);
-      // The attempt may have renewed the credit for mapped overwrites.
-      if (obtained ||
-          (obtained.error() == Reason::kQuota && quota_of(*inode, plan, demand) == Amount{}))
-        continue;
-      return obtained;
+    if (!d_.ledger.within_quota(*inode, quota_of(*inode, plan, demand))) {
+      ETCFS_CHECK(obtain_quota(*inode, plan, demand));
+    } else if (demand.blocks > plan.reservation.blocks()) {
+      ETCFS_CHECK(reserve(inode, plan, demand));
+    } else {
+      if (plan.mapped)
+        d_.holes.fill(*inode, demand.growth + demand.held, demand.held, plan.reservation);
+      return {};
     }
-    if (demand.blocks <= plan.reservation.blocks()) return {};
-    ETCFS_CHECK(reserve(inode, plan, demand));
   }
+}
+
+// Succeeds if the plan is worth another attempt.
+Result<void> FileWriter::obtain_quota(const InodeState& inode, Plan& plan, SpaceDemand demand) {
+  plan.reservation.reset();
+  const Amount quota = quota_of(inode, plan, demand);
+  const Result<void> obtained = d_.ledger.obtain_quota(inode, quota);
+  if (obtained || obtained.error() != Reason::kQuota) return obtained;
+  // The attempt may have renewed the credit for mapped overwrites.
+  if (quota_of(inode, plan, demand) == Amount{}) return {};
+  plan.overdraws = plan.mapped && d_.host.may_overdraw(QuotaScope::of(inode), quota);
+  return plan.overdraws ? Result<void>() : obtained;
 }
 
 // The usual write of a guest or a database: whole blocks of one extent, in place. It needs no
@@ -325,12 +336,17 @@ SpaceDemand FileWriter::demand_of(const InodeState& inode, const Plan& plan) con
     if (run.kind == MapRun::Kind::kHole) demand.growth += run.blocks;
     b += run.blocks;
   }
+  if (plan.mapped) {
+    demand.held = std::min({demand.growth, demand.blocks, d_.holes.reserved(inode.ino)});
+    demand.growth -= demand.held;
+    demand.blocks -= demand.held;
+  }
   return demand;
 }
 
 // A write in place, or to blocks that are dirty already, leaves the extents as they are.
 Amount FileWriter::quota_of(const InodeState& inode, const Plan& plan, SpaceDemand demand) const {
-  if (inode.rec().volume == VolumeId{} || !plan.has_bytes()) return {};
+  if (inode.rec().volume == VolumeId{} || !plan.has_bytes() || plan.overdraws) return {};
   // A suspended node cannot renew its credit, and the rejoin repeats only what it has buffered.
   if (plan.mapped && demand.growth == 0 &&
       (d_.ledger.admits_mapped_overwrite(inode) || d_.host.lease_expired()))
@@ -363,7 +379,9 @@ Result<void> FileWriter::reserve(const InodeRef& inode, Plan& plan, SpaceDemand 
            (demand.frees_nothing && !is_pinned().value_or(true));
   };
   if (has_fallen() || d_.host.make_room(inode->rec().volume)) return {};
-  return has_fallen() ? Result<void>() : admitted;  // a release may have ended in between
+  if (has_fallen()) return {};  // a release may have ended in between
+  return plan.mapped && d_.ledger.overdraw(plan.reservation, demand.blocks) ? Result<void>()
+                                                                            : admitted;
 }
 
 // --- The phase that does not block

@@ -9,6 +9,7 @@
 #include <functional>
 #include <span>
 
+#include "fs/file/buffer/hole_reservations.h"
 #include "fs/file/ops/cluster_padder.h"
 #include "fs/file/ops/file_reader.h"
 #include "fs/file/writeback/writeback_scheduler.h"
@@ -31,6 +32,7 @@ class FileWriter {
     Writeback& writeback;
     WritebackScheduler& scheduler;
     ClusterPadder& padder;
+    HoleReservations& holes;
   };
   explicit FileWriter(const Deps& deps) : d_(deps) {}
 
@@ -65,6 +67,7 @@ class FileWriter {
                                   std::uint64_t end) const;
   SpaceDemand demand_of(const InodeState& inode, const Plan& plan) const;
   Amount quota_of(const InodeState& inode, const Plan& plan, SpaceDemand demand) const;
+  Result<void> obtain_quota(const InodeState& inode, Plan& plan, SpaceDemand demand);
   Result<void> reserve(const InodeRef& inode, Plan& plan, SpaceDemand demand);
   void expect_commit(const InodeState& inode, const Plan& plan);
   void rewrite_old_tail(InodeState& inode, Plan& plan);

@@ -1,0 +1,115 @@
+#include "fs/kernel/mapped_holes.h"
+
+#include <algorithm>
+#include <utility>
+
+#include "fs/file/buffer/hole_reservations.h"
+
+namespace etcfs::fs {
+namespace {
+
+constexpr Nanos kRefillPause = 1ms;
+
+bool means_no_room(Reason reason) {
+  return reason == Reason::kNoSpace || reason == Reason::kQuota || reason == Reason::kMetadataFull;
+}
+
+}  // namespace
+
+MappedHoles::MappedHoles(const Deps& deps) : d_(deps) {
+  d_.io.holes().on_shortage([this] {
+    if (!is_running() || std::exchange(evicting_all_, true)) return;
+    d_.lifecycle.spawn([this] {
+      for (const Ino file : d_.io.holes().files())
+        if (d_.io.holes().reserved(file) > 0) evict(file);
+      evicting_all_ = false;
+    });
+  });
+}
+
+bool MappedHoles::admit(const InodeRef& file, std::uint64_t from, std::uint64_t to,
+                        bool without_room) {
+  if (stopped_ || !d_.opens.may_be_mapped_writable(file->ino)) return true;
+  const Holes holes = HoleReservations::find(file, from, to);
+  if (holes.blocks == 0) return true;
+  const bool counted = d_.io.holes().contains(file->ino);
+  if (!d_.io.holes().reserve_at_once(file, holes.blocks) && !without_room) return false;
+  if (!counted) d_.kernel.invalidate_attributes(file->ino);  // st_blocks
+  add(file, holes);
+  return true;
+}
+
+void MappedHoles::add(const InodeRef& file, const Holes& holes) {
+  d_.io.holes().add(file, holes);
+  refill(file);
+}
+
+// Without the exclusive lock, the pages are about to be invalidated.
+Result<void> MappedHoles::reserve_pinned(const InodeRef& file, std::uint64_t more) {
+  if (d_.cache.file_lock(file->ino) != LockMode::kExclusive) return {};
+  const Pin pin(d_.cache, file);
+  const Result<void> reserved = d_.io.holes().reserve(file, more);
+  if (stopped_ || !d_.opens.may_be_mapped_writable(file->ino)) forget(file->ino);
+  return reserved;
+}
+
+Result<void> MappedHoles::reserve(const InodeRef& file, std::uint64_t from, std::uint64_t to) {
+  if (d_.cache.find_file(file->ino) != file) return {};  // the lock was released meanwhile
+  const Result<void> reserved = reserve_pinned(file, HoleReservations::find(file, from, to).blocks);
+  return reserved || !means_no_room(reserved.error()) ? Result<void>() : reserved;
+}
+
+void MappedHoles::refill(const InodeRef& file) {
+  if (!is_running() || !d_.io.holes().is_short(file->ino) ||
+      d_.io.holes().reserve_at_once(file, 0) || !refilling_.insert(file->ino).second)
+    return;
+  d_.lifecycle.spawn([this, ino = file->ino] {
+    while (is_running() && d_.io.holes().is_short(ino)) {
+      const InodeRef current = d_.cache.find_file(ino);
+      if (!current || !reserve_pinned(current, 0) || d_.io.holes().is_short(ino)) evict(ino);
+      if (d_.io.holes().is_short(ino)) rt::sleep_for(kRefillPause);
+    }
+    refilling_.erase(ino);
+  });
+}
+
+// The kernel writes the dirty pages back first, and they use the reservation.
+void MappedHoles::evict(Ino file) {
+  const std::optional<Holes> holes = d_.io.holes().begin_eviction(file);
+  if (!holes) return;
+  if (holes->blocks > 0)
+    d_.pages.invalidate_touched(file, holes->first << kBlockShift,
+                                (holes->end - holes->first) << kBlockShift);
+  d_.io.holes().end_eviction(file);
+}
+
+void MappedHoles::note_mappable(Ino ino) {
+  const InodeRef file = d_.cache.find_file(ino);
+  if (stopped_ || !file || !file->is_regular() || !d_.copies.may_have_pages(*file)) return;
+  const std::uint64_t end = blocks_of(file->size());
+  std::uint64_t holes = end - std::min(end, d_.io.blocks512(*file) / (kBlockBytes / 512));
+  if (!d_.copies.is_inherited(ino))
+    holes = std::min(holes, blocks_of(KernelCopies::cached_bytes(*file)));
+  if (holes == 0) return;
+  d_.kernel.invalidate_attributes(ino);
+  add(file, {0, end, holes});
+}
+
+// The caller has yet to put the file into the cache.
+void MappedHoles::note_inherited(Ino file) {
+  if (!is_running() || !d_.opens.may_be_mapped_writable(file)) return;
+  d_.lifecycle.spawn([this, file] {
+    if (d_.opens.may_be_mapped_writable(file)) note_mappable(file);
+  });
+}
+
+bool MappedHoles::are_cached(Ino file) const { return d_.io.holes().contains(file); }
+
+void MappedHoles::forget(Ino file) { d_.io.holes().forget(file); }
+
+void MappedHoles::stop() {
+  stopped_ = true;
+  for (const Ino file : d_.io.holes().files()) forget(file);
+}
+
+}  // namespace etcfs::fs
