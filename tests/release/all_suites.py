@@ -44,6 +44,7 @@ def suites(checkouts: dict[str, Path | None]) -> dict[str, Command]:
         found[name] = [word.format(checkout.resolve()) for word in EXTERNAL[name][1]] if checkout else None
     soak = ["./dev", "suite", "soak"]
     return {**found,
+            "interfaces": ["./dev", "suite", "interfaces", "3600"],
             "soak": [*soak, "7200"],
             "soak-in-place": [*soak, "3600", "--overwrite", "in-place"],
             "soak-leaks": [*soak, "3600", "--faults", "partition,stop,hiccup"],

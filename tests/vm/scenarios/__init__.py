@@ -7,8 +7,8 @@ from typing import Callable
 
 from cluster import Cluster, System
 
-from . import (architectures, automount, fencing, kernels, multipath, qualify, reservations, restarts, selinux, setup,
-               sharing, terraform)
+from . import (architectures, automount, fencing, interfaces, kernels, multipath, qualify, reservations, restarts,
+               selinux, setup, sharing, terraform)
 
 OLD = ("6.1", "5.10")
 NEW = ("6.1", "recent")
@@ -33,6 +33,7 @@ SCENARIOS = [
     Scenario("coherence-scsi", "scsi", OLD, sharing.coherence),
     Scenario("coherence-nvme", "nvme", NEW, sharing.coherence),
     Scenario("append-mapping", "scsi", OLD, sharing.append_mapping),
+    Scenario("interfaces", "scsi", ("5.10", "5.10"), interfaces.compare_with_ext4, min_ttl=RESTART_TTL),
     Scenario("growth-scsi", "scsi", OLD, sharing.growth),
     Scenario("growth-nvme", "nvme", NEW, sharing.growth),
     Scenario("control-scsi", "scsi", OLD, partial(fencing.control, pause=True), alone=True),
