@@ -80,6 +80,8 @@ class Drawer:
         call = call.but(at=self._offset(inside=stores or call.via == "punch"))
         if verb in ("read", "write", "copy", "fallocate", "flush"):
             call = call.but(size=self._amount())
+        if verb == "fallocate" and self._random.random() < 0.5:  # Whole blocks and two partial ones.
+            call = call.but(at=str(self._base + self._amount() + 100), size=call.size + 2 * PAGE)
         if verb in ("read", "write", "copy") and self._random.random() < 0.2:
             call = call.but(at="pos")
         if verb == "copy":  # Only copy_file_range defines a copy within one file.
@@ -143,7 +145,7 @@ class Drawer:
     def _condition(self):
         """Begins or ends a refusal."""
         dice, refusals = self._random, self._vias("refuse")
-        if not refusals or dice.random() > (0.3 if self._refusing else 0.6):
+        if not refusals or dice.random() > (0.12 if self._refusing else 0.6):
             return [Call("a", "snapshot", "plain")] * self._chance("snapshot", 0.05)
         self._refusing = not self._refusing
         if not self._refusing:
@@ -159,21 +161,22 @@ class Drawer:
             calls += [Call(call.node, "open", "plain", fd) for fd in (call.fd, call.source) if fd]
         if call.verb in CHANGES and self._chance("setfl", 0.15):
             calls.append(self._call(call.node, "setfl", file).but(fd=call.fd))
-        if dice.random() < 0.4:
-            calls.append(self._cached_read(dice.choice([call.node, *self._nodes]), file, self._near(call)))
+        read = self._cached_read(dice.choice([call.node, *self._nodes]), file, self._near(call))
+        calls += [read] * (dice.random() < 0.4)
         if len(self._nodes) > 1 and dice.random() < 0.5:
             change = self._call(NODES[call.node == "a"], self._verb(["write", "truncate", "fallocate"]), file)
-            calls.append(change.but(at=dice.choice([change.at, "end"]), watch=""))
-        calls += [*self._condition(), call]
+            calls += [change.but(at=dice.choice([change.at, "end"]), watch=""), *self._condition(), call]
+        else:
+            calls += [*self._condition(), *([read, call, read] if dice.random() < 0.5 else [call])]
         return calls + (self._checks(call.file, self._check_share, self._near(call)) if call.verb in CHANGES else [])
 
     def script(self):
         dice = self._random
         first = Call(dice.choice(self._nodes), "write", "plain", "f:w+fresh", str(self._base),
-                     dice.choice([self._amount(), 4 * self._units[-1]]))
+                     dice.choice([self._amount(), 4 * self._units[-1], CLUSTER]))
         hole = first.but(verb="truncate", at=str(self._base + first.size), size=0)
         calls = dice.choice([[first], [first], [hole], *[[]] * (not self._base)])
-        for _ in range(dice.randint(3, 12)):
+        for _ in range(dice.randint(3, 12) + 6 * bool(self._vias("refuse"))):  # A refusal is slow to set up.
             calls += self._round()
         files = sorted({call.file for call in calls})
         calls += [check for file in files for check in self._checks(file, self._check_share, str(self._base))]
