@@ -8,6 +8,7 @@ import argparse
 import functools
 import itertools
 import math
+import pathlib
 import random
 import sys
 import textwrap
@@ -31,10 +32,11 @@ def feature_set(text):
     return set(text.split(","))
 
 
-def parsed_script(text):
+def scripts_to_replay(text):
     try:
-        return script.parse(text)
-    except ValueError as error:
+        lines = pathlib.Path(text[1:]).read_text().splitlines() if text.startswith("@") else [text]
+        return [script.parse(line) for line in lines if line and not line.startswith("#")] or [script.parse("")]
+    except (OSError, ValueError) as error:
         raise argparse.ArgumentTypeError(error) from None
 
 
@@ -49,13 +51,14 @@ def parse_arguments():
     add("--only", type=feature_set, metavar="FEATURE,...", help="draw these in each script, and else only basic calls")
     add("--without", type=feature_set, default=set(), metavar="FEATURE,...", help="never draw these")
     add("--shrink", type=float, default=20, metavar="SECONDS", help="the time for each kind of failure (default: 20)")
-    add("--replay", type=parsed_script, metavar="SCRIPT", help="run this script instead, 20 times or --scripts")
+    add("--replay", type=scripts_to_replay, metavar="SCRIPT|@FILE",
+        help="run this script, or those of the file in turn, instead of drawn ones (default: 20 times each)")
     add("--options", metavar="OPTION,...", help="mount options of both nodes")
     arguments = parser.parse_args()
     if arguments.shrink < 0 or any(n is not None and not n > 0 for n in (arguments.seconds, arguments.scripts)):
         parser.error("SECONDS and --scripts must be above 0, and --shrink must not be negative")
     if arguments.replay and not (arguments.scripts or arguments.seconds):
-        arguments.scripts = 20
+        arguments.scripts = 20 * len(arguments.replay)
     arguments.seconds = arguments.seconds or (math.inf if arguments.scripts else 60)
     return arguments
 
@@ -95,10 +98,13 @@ def run_guarded(bed, site, calls, counts=None):
 
 
 def scripts_for(arguments, site):
+    if missing := site.missing_features():
+        say(f"this kernel lacks {', '.join(sorted(missing))}; no script that runs has them")
     if arguments.replay:
-        return itertools.repeat(arguments.replay)
-    missing = site.missing_features()
-    say(f"seed {arguments.seed}" + (f"; this kernel lacks {', '.join(sorted(missing))}" if missing else ""))
+        if not (runnable := [each for each in arguments.replay if not any(word in str(each) for word in missing)]):
+            raise testbed.BedError("this kernel cannot replay that")
+        return itertools.cycle(runnable)
+    say(f"seed {arguments.seed}")
     features = (arguments.only or set(FEATURES)) - arguments.without - missing
     return (draw(arguments.seed, number, features, bool(arguments.only)) for number in itertools.count())
 
