@@ -8,6 +8,7 @@ import functools
 import mmap
 import os
 import random
+import re
 import resource
 import signal
 import subprocess
@@ -163,7 +164,8 @@ class Agent:
         with open(os.memfd_create("probe"), "wb") as file:
             probes = {"uring": lambda: self._queue("uring"), "aio": lambda: self._queue("aio"),
                       "rwf-noappend": lambda: os.pwritev(file.fileno(), [b"x"], 0, syscalls.RWF["rwf-noappend"])}
-            missing = set()
+            version = tuple(map(int, re.findall(r"\d+", os.uname().release)[:2]))
+            missing = {"zero", "zero-keep-size"} if version < (5, 14) else set()  # FUSE did not pass ZERO_RANGE on.
             for word, probe in probes.items():
                 try:
                     probe()

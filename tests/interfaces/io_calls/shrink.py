@@ -53,6 +53,15 @@ class Shrinker:
     def _with_calls(self, begin, end, *calls):
         return self.script.but(calls=(*self.script.calls[:begin], *calls, *self.script.calls[end:]))
 
+    def _keep_last_conditions(self):
+        """They are the slowest calls."""
+        conditions = [index for index, call in enumerate(self.script.calls) if call.verb in CONDITIONS]
+        for count in range(min(3, len(conditions))):
+            dropped = conditions[:len(conditions) - count]
+            if self._fails(self.script.but(calls=tuple(
+                    call for index, call in enumerate(self.script.calls) if index not in dropped))):
+                return
+
     def _keep_last_changes(self):
         """A race is usually within one call. Short scripts are also the fastest to repeat."""
         *earlier, last = self.script.calls
@@ -88,6 +97,7 @@ class Shrinker:
         if not (self._fails(self.script) and self._fails(self.script)):
             self._tries = MAX_TRIES
         self._keep_last_changes()
+        self._keep_last_conditions()
         before = None
         while before != self.script:
             before = self.script
