@@ -47,6 +47,11 @@ class Step:
                 and ("append" in self.flags or "rwf-append" in given))
 
     @property
+    def may_leave_gaps(self):
+        """The parts of a write can arrive or fail singly. The kernel hides a queued RWF_APPEND (fuse_write_flags)."""
+        return not self.appends or ("append" not in self.flags and self.call.via in ("aio", "uring"))
+
+    @property
     def stores(self):
         return self.call.title() in ("write/map", "copy/into-map")
 
@@ -295,7 +300,7 @@ class Run:
         if size != old_size and not (may_grow and max(old_size, begin) < size <= end):
             raise Mismatch("a failed call has changed the size", f"from {old_size} to {size}")
         old, found = self._ext4.content(call.file, begin, end), node.content(call.file, begin, end)
-        if not step.appends:
+        if step.may_leave_gaps:
             old = old.ljust(len(found), b"\0")
         clears = call.verb != "fallocate" or call.via in ("punch", "zero", "zero-keep-size")
         expect_bytes("a failed call has left foreign bytes", begin, found, old, attempted if clears else old)
@@ -315,10 +320,9 @@ class Run:
         if len(data) < length and offset + len(data) < min(sizes):
             raise Mismatch("false end for a concurrent reader", f"{offset + len(data)} instead of {min(sizes)}")
         lead = step.range[0] - begin
-        candidates = [before, self._ext4.content(file, begin, end), before[:lead].ljust(lead, b"\0") + attempted]
-        if not step.appends:
-            candidates = [candidate.ljust(min(end, max(sizes)) - begin, b"\0") for candidate in candidates[:2]] + [
-                candidates[2]]
+        padded = min(end, max(sizes)) - begin if step.may_leave_gaps else 0
+        candidates = [before.ljust(padded, b"\0"), self._ext4.content(file, begin, end).ljust(padded, b"\0"),
+                      before[:lead].ljust(lead, b"\0") + attempted]
         expect_bytes("wrong bytes for a concurrent reader", offset, data,
                      *(candidate[offset - begin:] for candidate in candidates))
 

@@ -94,8 +94,8 @@ class Shrinker:
     def shrink(self):
         """False if the failure has not occurred again."""
         original = self.failure
-        if not (self._fails(self.script) and self._fails(self.script)):
-            self._tries = MAX_TRIES
+        failures = sum(self._fails(self.script) for _ in range(4))
+        self._tries = (MAX_TRIES, 8, 4, 2, 1)[failures]
         self._keep_last_changes()
         self._keep_last_conditions()
         before = None
