@@ -80,7 +80,7 @@ def make_site(bed, options):
 def run_guarded(bed, site, calls, counts=None):
     """Aborts the mounts if the script hangs, because a process that waits for a daemon cannot be killed."""
     def abort():
-        say(f"FAILED: this script hangs: {calls}")
+        say(f"FAILED: no end after {HANG_S} s, at '{site.current_call}' in this script: {calls}")
         testbed.cleanup.diagnose(bed.dir)
         for _, connection, kind in testbed.mounts_under(bed.dir):
             if kind.startswith("fuse"):

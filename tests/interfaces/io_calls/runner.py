@@ -153,6 +153,7 @@ class Run:
 
     def execute(self, call, number):
         self._counts["calls"] += 1
+        self._site.current_call = call
         if call.verb in CONDITIONS:
             getattr(self._site, call.verb)(*((call.via, call.size) if call.verb == "refuse" else ()))
         elif call.verb in ("close", "exit"):

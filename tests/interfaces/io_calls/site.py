@@ -15,6 +15,7 @@ class Site:
     def __init__(self, agents, roots, etcfsctl):
         self.agents, self._roots, self._etcfsctl = agents, roots, etcfsctl
         self.conditions = set()
+        self.current_call = None  # For the report of a hang.
         self._numbers = itertools.count()
         self._script, self._snapshots = None, []
         self._ctl("volume", "create", f"{roots['a']}/redirect", "--overwrite", "redirect")
