@@ -90,7 +90,8 @@ void SizeAnnouncer::send(Ino ino) {
       else
         silent_.insert(id.node);
       const auto it = files_.find(ino);
-      if (it != files_.end() && it->second.locked_at == locked_at && reply.payload != kHasReaders)
+      if (replied && reply.payload != kHasReaders && it != files_.end() &&
+          it->second.locked_at == locked_at)
         it->second.no_readers.insert(id);
     });
   calls.wait_for(kReplyTimeout);
@@ -100,7 +101,7 @@ void SizeAnnouncer::run() {
   while (!files_.empty() && d_.lifecycle.sleep_for(kLateInterval)) {
     TaskSet late(d_.lifecycle);
     for (const auto& [ino, file] : files_)
-      if (!file.message.empty() && !is_due(ino))
+      if (!file.message.empty() && (!is_due(ino) || file.grown_at + kLateInterval <= rt::now()))
         late.start([this, ino = ino] {
           if (const auto it = files_.find(ino); it != files_.end() && !it->second.message.empty())
             send(ino);
