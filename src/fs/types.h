@@ -95,6 +95,7 @@ struct SetAttr {
   std::optional<WallTime> ctime;
   bool kill_suidgid = false;  // FATTR_KILL_SUIDGID (killpriv v2)
   Handle handle = 0;          // of ftruncate(2); 0: none
+  bool after_failed_write = false;  // a direct one, through that handle
 };
 
 enum class FileType : std::uint8_t {

@@ -30,7 +30,10 @@ void getattr(Request& req) {
 }
 
 void setattr(Request& req) {
-  req.attr(req.fs().setattr(req.caller(), req.ino(), to_set_attr(req.arg<fuse_setattr_in>())));
+  fs::SetAttr set = to_set_attr(req.arg<fuse_setattr_in>());
+  set.after_failed_write = set.size && req.failed_writers().contains(set.handle);
+  req.attr(req.fs().setattr(req.caller(), req.ino(), set));
+  if (set.after_failed_write && !req.must_repeat()) req.failed_writers().erase(set.handle);
 }
 
 // Size 0 asks for the length; a buffer that is too small is ERANGE.

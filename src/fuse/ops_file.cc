@@ -94,6 +94,7 @@ void write(Request& req) {
   const bool o_direct = (in.flags & O_DIRECT) != 0;
   if ((flags.sync || flags.dsync) && (o_direct || req.fs().opened_direct(in.fh)))
     if (auto synced = req.fs().fsync(req.ino(), in.fh, !flags.sync); !synced) {
+      req.failed_writers().insert(in.fh);
       if (synced.error() != Reason::kFenced) req.fs().invalidate_kernel_copy(req.ino());
       return req.error(synced.error());  // after a fence, the reply cache has the write
     }
@@ -111,6 +112,7 @@ void release(Request& req) {
   const auto& in = req.arg<fuse_release_in>();
   const std::uint64_t flock_owner =
       (in.release_flags & FUSE_RELEASE_FLOCK_UNLOCK) ? in.lock_owner : 0;
+  req.failed_writers().erase(in.fh);
   req.result(req.fs().release(req.ino(), in.fh, flock_owner));
 }
 

@@ -7,6 +7,7 @@
 #pragma once
 
 #include <cstddef>
+#include <set>
 #include <span>
 #include <string_view>
 
@@ -30,6 +31,7 @@ class Connection {
   fs::Filesystem* fs;  // null between two epochs
   const SessionOptions options;
   WriteOrder write_order;
+  std::set<fs::Handle> failed_writers;  // a direct write has failed since their last truncate
 
  protected:
   Connection(fs::Filesystem& filesystem, SessionOptions opts)
@@ -63,6 +65,7 @@ class Request {
 
   void set_umask(std::uint32_t mask) { caller_.umask = mask; }
   void note_stored() { connection_.write_order.remove(header_); }  // the next part may follow
+  std::set<fs::Handle>& failed_writers() const { return connection_.failed_writers; }
   // True if the handler has sent no reply, because the node's epoch was over before it began.
   bool must_repeat() const { return must_repeat_; }
 

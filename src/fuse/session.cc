@@ -246,9 +246,9 @@ void Session::Impl::await_turn(const RequestBuffer& buffer) {
 }
 
 void Session::Impl::serve_in_order(RequestBuffer& buffer, std::size_t bytes) {
-  write_order.wait_for_turn(buffer.slot.header());
+  const fuse_in_header& header = buffer.slot.header();
   serve(buffer, bytes);
-  write_order.remove(buffer.slot.header());
+  if (write_order.remove(header)) failed_writers.insert(fuse::argument<fuse_write_in>(header).fh);
 }
 
 void Session::Impl::serve(RequestBuffer& request, std::size_t bytes) {

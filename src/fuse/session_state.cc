@@ -175,6 +175,10 @@ void Session::Impl::handle(RequestBuffer& request) {
     if (stale_pages && !plain && !served && (!keep(header) || answer_dying(header))) return;
     if (answer_barred(header)) return;
     if (paused && !plain) continue;
+    if (!write_order.has_turn(header)) {  // a pause ends this wait, so that keep() sees each part
+      write_order.wait();
+      continue;
+    }
     if (header.opcode == FUSE_RELEASE && options.holders)
       options.holders->note_closed(argument<fuse_release_in>(header).fh);
     const std::uint64_t before = tenure;
@@ -204,6 +208,7 @@ void Session::pause() {
   Impl& s = *impl_;
   s.summary = s.current_summary();
   s.paused = true;
+  s.write_order.wake();
   s.handled.wait([&s] { return s.handling == 0; });
 }
 

@@ -27,7 +27,7 @@ Result<AttrReply> AttributeOps::getattr_here(Ino ino) {
 Result<AttrReply> AttributeOps::setattr(const Caller& caller, Ino ino, const SetAttr& set) {
   using enum KernelCoherence::Truncater;
   const bool ambiguous = set.size && set.handle != 0;
-  const auto truncater = ambiguous ? d_.kernel.truncater(caller, ino, set.handle) : kProgram;
+  const auto truncater = ambiguous ? d_.kernel.truncater(caller, ino, set) : kProgram;
   if (truncater == kKernel) return undo_failed_write(caller, ino, set);
   if (truncater == kEither) return Reason::kStale;
   return d_.router.run(

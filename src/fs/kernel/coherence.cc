@@ -246,8 +246,8 @@ void KernelCoherence::wait_for_release(Ino file) { k_.gate.wait_for_end(file); }
 // Without a view of the caller, only a truncate that follows a refusal is suspect. With the right
 // size in the kernel, it removes no more than the failed call has added.
 KernelCoherence::Truncater KernelCoherence::truncater(const Caller& caller, Ino file,
-                                                      Handle handle) {
-  const bool suspect = k_.split_writes.take_failure(file, handle) && k_.sizes.may_be_stale(file);
+                                                      const SetAttr& sent) {
+  const bool suspect = sent.after_failed_write && k_.sizes.may_be_stale(file);
   const std::optional<bool> by_kernel = k_.d.kernel.truncates_after_write(caller.pid);
   if (by_kernel) return *by_kernel ? Truncater::kKernel : Truncater::kProgram;
   return suspect ? Truncater::kEither : Truncater::kProgram;
@@ -398,7 +398,7 @@ void KernelCoherence::note_released(FamilyState& fam, const LockRelease& release
         k_.sizes.note_unlocked(*file);
       if (!release.lowers(file->ino)) continue;
       k_.shared.note_lowered(*file);
-      k_.split_writes.note_unlocked(file->ino);
+      k_.split_writes.forget(file->ino);
       k_.holes.forget(file->ino);
     }
   k_.gate.end(fam);

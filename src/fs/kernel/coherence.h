@@ -114,7 +114,7 @@ class KernelCoherence {
   // Who has asked for a SETATTR of the size through a descriptor. The kernel sends the same request
   // after a failed direct write. Blocks.
   enum class Truncater { kProgram, kKernel, kEither };
-  Truncater truncater(const Caller& caller, Ino file, Handle handle);
+  Truncater truncater(const Caller& caller, Ino file, const SetAttr& sent);
   // For the kernel's: the size without the bytes of the failed call, if the file has any of them.
   std::optional<std::uint64_t> size_without_failed_call(Ino file, const SetAttr& sent) const;
   // The caller pins the file. Both may block.

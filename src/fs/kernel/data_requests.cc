@@ -262,7 +262,6 @@ Result<std::size_t> KernelCoherence::Write::lose(const InodeRef& file, Reason ca
 void KernelCoherence::Write::refuse(Reason cause) {
   const InodeRef file = locked_file();
   if (bypassed_) {
-    k_.split_writes.note_failure(ino_, handle_);
     if (file) k_.split_writes.note_refused(ino_, part(), file->size(), cause);
   } else if (file && !k_.copies.may_have_pages(*file, w_.offset)) {
     k_.pages.invalidate_covered(ino_, w_.offset, w_.data.size());

@@ -66,7 +66,7 @@ void ForwardingCoherence::after_sending(const Write& request, std::uint64_t stor
 bool ForwardingCoherence::complete_for_sender(const Write& request, const InodeRef& file,
                                               std::uint64_t stored_at, bool resized,
                                               const std::function<void()>& on_stall) {
-  k_.split_writes.note_unlocked(request.ino_);
+  k_.split_writes.forget(request.ino_);
   if (resized) k_.sizes.note_unknown(request.ino_);
   if (!k_.copies.may_have_pages(*file) && !k_.d.opens.has_cached_writers(request.ino_)) {
     const bool followed = resized && k_.d.opens.has_readers(request.ino_);

@@ -9,9 +9,7 @@
 
 #include <algorithm>
 #include <cstdint>
-#include <map>
 #include <optional>
-#include <set>
 #include <unordered_map>
 
 #include "fs/types.h"
@@ -28,7 +26,7 @@ class SplitWrites {
   // Under the file's exclusive lock. The sizes are the file's, before and after the write.
   void note_stored(Ino file, const Part& part, std::uint64_t stored_at, std::uint64_t old_size,
                    std::uint64_t size) {
-    if (size == old_size || stored_at < part.offset) return end_run(file);
+    if (size == old_size || stored_at < part.offset) return forget(file);
     const std::uint64_t shift = stored_at - part.offset;
     Run& run = runs_[file];
     if (!run.continues(part) || run.shift != shift || run.size != old_size)
@@ -45,17 +43,9 @@ class SplitWrites {
     run.any_refused = true;
     run.refusal = cause;
   }
-  void note_unlocked(Ino file) { end_run(file); }  // other nodes may see or change the bytes
+  // Other nodes may see or change the bytes, or the file is closed.
   void forget(Ino file) {
-    end_run(file);
-    failed_.erase(file);
-  }
-
-  // A direct write has failed, with or without the lock. take_failure() is then true once.
-  void note_failure(Ino file, Handle handle) { failed_[file].insert(handle); }
-  bool take_failure(Ino file, Handle handle) {
-    const auto it = failed_.find(file);
-    return it != failed_.end() && it->second.erase(handle) > 0;
+    if (!runs_.empty()) runs_.erase(file);
   }
 
   // The error of the last part, if this one begins where that would have ended.
@@ -89,12 +79,7 @@ class SplitWrites {
     std::optional<Reason> refusal{};  // of the last part
   };
 
-  void end_run(Ino file) {
-    if (!runs_.empty()) runs_.erase(file);
-  }
-
   std::unordered_map<Ino, Run> runs_;
-  std::map<Ino, std::set<Handle>> failed_;
 };
 
 }  // namespace etcfs::fs

@@ -29,7 +29,7 @@ TEST(SplitWrites, UndoesNothingAfterAnyOtherChange) {
   SplitWrites writes = after_two_appends_and_a_refusal();
   EXPECT_EQ(writes.size_without_call(kSplitFile, kSplitHandle + 1, 100, 170), std::nullopt);
   EXPECT_EQ(writes.size_without_call(kSplitFile, kSplitHandle, 100, 171), std::nullopt);
-  writes.note_unlocked(kSplitFile);
+  writes.forget(kSplitFile);
   EXPECT_EQ(writes.size_without_call(kSplitFile, kSplitHandle, 100, 170), std::nullopt);
 }
 

@@ -22,17 +22,21 @@ class WriteOrder {
   void add(const fuse_in_header& request) {
     if (const auto part = part_of(request)) unstored_.insert(*part);
   }
-  // Blocks while an earlier write of the same descriptor ends where this one begins.
-  void wait_for_turn(const fuse_in_header& request) {
-    if (!part_of(request)) return;
+  // False while an earlier write of the same descriptor ends where this one begins.
+  bool has_turn(const fuse_in_header& request) const {
+    if (!part_of(request)) return true;
     const auto& in = argument<fuse_write_in>(request);
     const Part first{in.fh, in.offset, 0}, own{in.fh, in.offset, request.unique & ~kResent};
-    stored_.wait([&] { return unstored_.lower_bound(first) == unstored_.lower_bound(own); });
+    return unstored_.lower_bound(first) == unstored_.lower_bound(own);
   }
-  // The write is stored or has failed. It may be removed more than once.
-  void remove(const fuse_in_header& request) {
-    if (const auto part = part_of(request); part && unstored_.erase(*part) > 0)
-      stored_.notify_all();
+  void wait() { changed_.wait(); }  // until the next remove() or wake()
+  void wake() { changed_.notify_all(); }
+  // The write is stored or has failed. False if it was removed before.
+  bool remove(const fuse_in_header& request) {
+    const auto part = part_of(request);
+    if (!part || unstored_.erase(*part) == 0) return false;
+    wake();
+    return true;
   }
 
  private:
@@ -47,7 +51,7 @@ class WriteOrder {
   }
 
   std::set<Part> unstored_;
-  rt::Condition stored_;
+  rt::Condition changed_;
 };
 
 }  // namespace etcfs::fuse

@@ -28,7 +28,7 @@ TEST(WriteOrder, OnlyAWriteThatContinuesAnEarlierOneWaits) {
   for (const DirectWrite& write : writes) order.add(write.header);
   for (std::size_t n = writes.size(); n-- > 0;)
     fibers.spawn([&, n] {
-      order.wait_for_turn(writes[n].header);
+      while (!order.has_turn(writes[n].header)) order.wait();
       stored += std::to_string(n);
       order.remove(writes[n].header);
       if (stored.size() == writes.size()) runtime.stop();
