@@ -309,6 +309,8 @@ Result<Filesystem::Created> Filesystem::tmpfile(const Caller& caller, Ino parent
 
 Result<OpenReply> Filesystem::open(const Caller& caller, Ino ino, int open_flags) {
   if (open_flags & O_TRUNC) note_author(*impl_);
+  // The kernel empties the file without its lock, so a concurrent append can leave a wrong size.
+  if ((open_flags & O_TRUNC) && impl_->opens.has_writers(ino)) impl_->coherence.note_size_unknown(ino);
   // SEEK_DATA would write them back later, and tar would find that the file has changed meanwhile.
   if (!(open_flags & (O_ACCMODE | O_TRUNC | kOpenByDaemon))) impl_->coherence.clean_holes(ino);
   const auto open = [&] { return tree_of(ino).open(caller, ino, open_flags & ~kOpenByDaemon); };

@@ -78,9 +78,9 @@ bool is_exiting(std::int32_t tid) {
 
 // Like /proc/TID/stat, this file blocks during an execve(2). A thread that awaits a reply is past
 // that or before it, but the number of an abandoned caller may have passed to another thread.
-std::optional<SystemCall> await_system_call(std::int32_t tid) {
+std::optional<SystemCall> await_system_call(std::int32_t tid, Nanos patience) {
   if (tid <= 0) return std::nullopt;
-  const Time deadline = rt::now() + 1s;
+  const Time deadline = rt::now() + patience;
   std::string text;
   for (Nanos pause = 10us; !rt::cancelled(); pause = std::min<Nanos>(2 * pause, 1ms)) {
     text = read_proc(tid, "syscall");
@@ -89,8 +89,11 @@ std::optional<SystemCall> await_system_call(std::int32_t tid) {
   }
   std::istringstream fields(text);
   SystemCall call;
-  if (fields >> call.number >> std::hex && call.number == SystemCall::kNone) return call;
-  for (std::uint64_t& argument : call.arguments) fields >> argument;
+  if (fields >> call.number >> std::hex && call.number >= 0)
+    for (std::uint64_t& argument : call.arguments) fields >> argument;
+  // A worker shows the registers of the thread that has started it, but no stack pointer.
+  if (std::uint64_t stack = 0; fields >> stack && stack == 0)
+    call = {.number = SystemCall::kWorker};
   return fields ? std::optional(call) : std::nullopt;
 }
 

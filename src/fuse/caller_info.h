@@ -8,6 +8,7 @@
 #include <string>
 #include <vector>
 
+#include "base/units.h"
 #include "fs/permissions/credentials.h"
 
 namespace etcfs::fuse {
@@ -18,13 +19,15 @@ bool is_dying(std::int32_t tid);
 bool is_exiting(std::int32_t tid);
 
 struct SystemCall {
-  static constexpr long kNone = -1;  // the thread waits in a page fault of its own code
+  static constexpr long kNone = -1;    // the thread waits in a page fault of its own code
+  static constexpr long kWorker = -2;  // it works for io_uring or the kernel, and makes no calls
   long number = 0;
   std::array<std::uint64_t, 6> arguments{};
 };
 // The call in which the thread waits for its reply. Absent if the thread is not visible. Blocks the
 // fiber until the thread has gone to sleep.
-std::optional<SystemCall> await_system_call(std::int32_t tid);
+std::optional<SystemCall> await_system_call(std::int32_t tid,
+                                            Nanos patience = std::chrono::seconds(1));
 
 // Absent if the thread is not visible, or if it acts under another identity than its own, as
 // overlayfs and the kernel's NFS server do. `uid` is the one in the request.

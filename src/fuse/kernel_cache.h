@@ -65,7 +65,7 @@ class KernelCache final : public fs::KernelCache {
   bool only_inspects(std::int32_t pid) const override;
   bool only_checks_permissions(std::int32_t pid) const override;
   bool checks_target_directory(std::int32_t pid) const override;
-  Placement placement_of(std::int32_t pid, Ino file) const override;
+  Placement placement_of(std::int32_t pid, Ino file, Nanos patience) const override;
   std::optional<bool> truncates_after_write(std::int32_t pid) const override;
   bool is_faulting(std::int32_t pid) const override;
   bool maps_direct() const override;

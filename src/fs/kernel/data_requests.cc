@@ -156,13 +156,14 @@ bool KernelCoherence::Write::depends_on_call() const {
 Result<bool> KernelCoherence::Write::ask_caller(std::int32_t thread) {
   using enum KernelCache::Placement;
   asked_ = true;
-  const KernelCache::Placement placement = k_.d.kernel.placement_of(thread, ino_);
+  // The submitter of an asynchronous overwrite may never sleep.
+  const Nanos patience = bypassed_ && !w_.append ? 100ms : 1s;
+  const KernelCache::Placement placement = k_.d.kernel.placement_of(thread, ino_, patience);
   if (placement == kAtEnd || placement == kAtOffset) return placement == kAtEnd;
   const InodeRef file = placement == kHidden && w_.append ? locked_file() : nullptr;
   if (!file || w_.offset >= file->size() || k_.sizes.may_be_stale(ino_) ||
       k_.d.cache.is_changed_by_peers(ino_.family()))
     return w_.append;
-  k_.sizes.confirm(file);  // O_TRUNC lowers the kernel's size without its lock
   return Reason::kNotSupported;
 }
 
@@ -233,15 +234,19 @@ Result<void> KernelCoherence::Write::complete(const InodeRef& file, std::uint64_
   const bool moved = stored_at != w_.offset;
   if (w_.append) k_.split_appends.appended(file, w_.offset, size, bypassed_);
   if (w_.mapped) k_.holes.note_written_back(file);
+  // Below a stale size, an asynchronous write ends without raising the kernel's.
+  if (bypassed_ && (w_.append || !k_.sizes.may_be_stale(ino_)))
+    k_.split_writes.note_stored(ino_, part(), stored_at, old_size_, file->size());
+  else
+    k_.split_writes.forget(ino_);
   if (!w_.mapped) k_.sizes.note_write(ino_, w_.offset + size);
-  if (bypassed_) k_.split_writes.note_stored(ino_, part(), stored_at, old_size_, file->size());
   if (direct_ && stored_at != expected_) k_.pages.invalidate_touched(ino_, stored_at, size);
   if (buffered() && (moved || hidden_ || k_.d.cache.file_lock(ino_) != LockMode::kExclusive))
     k_.pages.invalidate_covered(ino_, w_.offset, size);
   if (!direct_) k_.copies.note_pages(*file, w_.offset, size);
   if (moved && k_.d.opens.is_open(ino_)) {
     k_.d.kernel.invalidate_attributes(ino_);
-    k_.sizes.note_unknown(ino_);
+    k_.sizes.note_unknown(ino_, w_.offset + size);
   }
   // With the right size, later writes need no look at their caller, which may never sleep.
   if (moved ? direct_ && stored_at > w_.offset : bypassed_ && asked_) k_.sizes.refresh(file);

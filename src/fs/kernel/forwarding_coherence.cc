@@ -53,7 +53,7 @@ void ForwardingCoherence::after_sending(const Write& request, std::uint64_t stor
   if (stored_at == request.w_.offset)
     k_.sizes.note_grown(request.ino_, stored_at + request.w_.data.size());
   else
-    k_.sizes.note_unknown(request.ino_);
+    k_.sizes.note_unknown(request.ino_, request.w_.offset + request.w_.data.size());
   // This node may have had the lock since, and the kernel applies the write to what it has cached.
   if (k_.d.cache.file_lock(request.ino_) != LockMode::kNone)
     k_.d.kernel.invalidate_attributes(request.ino_);
@@ -67,7 +67,7 @@ bool ForwardingCoherence::complete_for_sender(const Write& request, const InodeR
                                               std::uint64_t stored_at, bool resized,
                                               const std::function<void()>& on_stall) {
   k_.split_writes.forget(request.ino_);
-  if (resized) k_.sizes.note_unknown(request.ino_);
+  if (resized) k_.sizes.note_unknown(request.ino_, request.old_size_);
   if (!k_.copies.may_have_pages(*file) && !k_.d.opens.has_cached_writers(request.ino_)) {
     const bool followed = resized && k_.d.opens.has_readers(request.ino_);
     if (followed) k_.sizes.refresh(file);

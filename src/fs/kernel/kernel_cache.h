@@ -81,7 +81,7 @@ class KernelCache {
     kAtOffset,      // RWF_NOAPPEND
     kHidden         // an asynchronous call, whose flags cannot be seen
   };
-  virtual Placement placement_of(std::int32_t /*pid*/, Ino /*file*/) const {
+  virtual Placement placement_of(std::int32_t /*pid*/, Ino /*file*/, Nanos /*patience*/) const {
     return Placement::kByDescriptor;
   }
   // Whether the kernel has sent a SETATTR after a failed direct write. Nothing: unknown.

@@ -25,13 +25,8 @@ class SizeRefresher {
   // Precedes any reply that reports the size or the end of the file. The node holds the file's
   // lock. May block. Returns false if the kernel's size may still be wrong.
   bool refresh(const InodeRef& inode);
-  // Tells the kernel a size that it should have already. May block.
-  void confirm(const InodeRef& inode) {
-    const Pin pin(d_.cache, inode, Pin::For::kRead);
-    d_.kernel.teach_size(inode->ino, inode->size(), rt::now() + kTimeout);
-  }
-  void note_unknown(Ino ino) {
-    doubt(ino, 0);
+  void note_unknown(Ino ino, std::uint64_t at_least = 0) {
+    doubt(ino, at_least);
     if (KernelSize* info = d_.opens.kernel_size(ino)) info->set_unknown();
   }
   // The file's lock is released, so other nodes can resize it from now on.

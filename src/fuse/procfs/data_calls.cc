@@ -37,8 +37,8 @@ bool is_another_file(std::int32_t tid, int descriptor, Ino file) {
 }  // namespace
 
 // A thread that has submitted an asynchronous write may be in its next call already.
-KernelCache::Placement KernelCache::placement_of(std::int32_t pid, Ino file) const {
-  const std::optional<SystemCall> call = await_system_call(pid);
+KernelCache::Placement KernelCache::placement_of(std::int32_t pid, Ino file, Nanos patience) const {
+  const std::optional<SystemCall> call = await_system_call(pid, patience);
   if (!call) return Placement::kByDescriptor;
   if (!writes_synchronously(*call)) return Placement::kHidden;
   const std::uint64_t flags = call->number == SYS_pwritev2 ? call->arguments[5] : 0;
