@@ -273,6 +273,15 @@ class Mappings(Paths):
                 os.fsync(fd)
                 self.assert_content((b"x" * MIB).ljust(2 * MIB, b"\0"), on_a, on_b)
 
+    def test_a_write_gets_the_room_of_its_own_files_holes(self):
+        on_a, on_b = self.new("--size", "4M")
+        fd = self.open(on_a, os.O_RDWR)
+        os.ftruncate(fd, 2 * MIB)
+        self.assertEqual(MIB, self.store(self.map(fd, 2 * MIB), MIB))
+        self.assertEqual(3 * MIB, os.pwrite(fd, b"w" * 3 * MIB, 2 * MIB))
+        os.fsync(fd)
+        self.assert_content(b"x" * MIB + bytes(MIB) + b"w" * 3 * MIB, on_a, on_b)
+
     def test_tar_archives_what_only_a_mapping_has(self):
         on_a, _ = self.new()
         fd = self.open(on_a, os.O_RDWR)

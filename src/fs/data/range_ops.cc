@@ -137,6 +137,7 @@ Result<void> RangeOps::change_range(const Caller& caller, Ino ino, const Allocat
     if (!asked.keep_size) d_.kernel.before_growth(*target, asked.offset + asked.length);
     const auto changed = d_.body.allocate(caller, target, asked);
     if (!changed && d_.runner.may_find_space(ino, changed.error(), attempt)) continue;
+    if (!changed && d_.kernel.frees_holes_for(ino, changed.error(), attempt)) continue;
     ETCFS_CHECK(changed);
     d_.reply_cache.record(caller, ino);
     if (changed->lost_privileges) d_.kernel.attributes_changed(ino);

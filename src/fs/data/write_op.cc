@@ -52,6 +52,7 @@ Result<std::size_t> WriteOp::write_here(const Caller& caller, Ino ino, Handle ha
     const auto written = d_.body.write(caller, file, w, buffer);
     if (!written) {
       if (!w.mapped && d_.runner.may_find_space(ino, written.error(), attempt)) continue;
+      if (!w.mapped && d_.kernel.frees_holes_for(ino, written.error(), attempt)) continue;
       return w.mapped ? request.lose(file, written.error()) : d_.lease.failure(written.error());
     }
     d_.reply_cache.record(caller, ino, handle, w.data.size());

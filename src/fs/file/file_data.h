@@ -23,10 +23,12 @@ namespace etcfs::fs {
 class ReservedBlocks {
  public:
   std::uint64_t count() const { return count_; }
+  bool awaits_more() const { return waiters_ > 0; }  // space or quota
 
  private:
   friend class ReservationLedger;
   std::uint64_t count_ = 0;
+  std::uint32_t waiters_ = 0;
 };
 
 struct FileData {

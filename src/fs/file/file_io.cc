@@ -77,7 +77,7 @@ void FileIo::start() {
   };
   s.d.space.set_writer(hurry,
                        [&s](block::DeviceRange range) { return s.writeback.will_overwrite(range); },
-                       [&s] { return s.buffer.has_pending_truncate() || s.holes.any_reserved(); });
+                       [&s] { return s.buffer.has_pending_truncate() || s.holes.will_free(); });
   s.scheduler.start(s.fibers.get());
 }
 
@@ -106,7 +106,7 @@ Result<std::uint64_t> FileIo::seek(const InodeRef& inode, std::uint64_t offset, 
 // tar takes a file without blocks for one hole, and does not read what a mapping has stored.
 std::uint64_t FileIo::blocks512(const InodeState& inode) const {
   const std::uint64_t blocks = FileReader::used_blocks(inode);
-  return (blocks == 0 && impl_->holes.contains(inode.ino) ? 1 : blocks) * (kBlockBytes / 512);
+  return (blocks == 0 && impl_->holes.are_cached(inode.ino) ? 1 : blocks) * (kBlockBytes / 512);
 }
 HoleReservations& FileIo::holes() { return impl_->holes; }
 std::uint64_t FileIo::mapped_blocks(const InodeState& inode) {

@@ -22,6 +22,7 @@ class RwLock {
   void unlock_shared() {
     if (--readers_ == 0) readers_left_.notify_one();
   }
+  bool has_writer() const { return turn_.locked(); }
   bool in_use() const { return readers_ > 0 || turn_.locked(); }
 
  private:

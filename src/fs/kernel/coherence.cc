@@ -300,6 +300,12 @@ void KernelCoherence::clean_holes(Ino file) {
   if (k_.holes.are_cached(file)) clean_mappings(file);
 }
 
+bool KernelCoherence::frees_holes_for(Ino file, Reason failure, unsigned attempt) {
+  constexpr unsigned kAttempts = 4;
+  return (failure == Reason::kNoSpace || failure == Reason::kQuota) && attempt < kAttempts &&
+         k_.holes.evict(file);
+}
+
 std::map<Ino, bool> KernelCoherence::directory_locks() { return k_.d.kernel.directory_locks(); }
 
 // --- References

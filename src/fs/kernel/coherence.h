@@ -125,8 +125,10 @@ class KernelCoherence {
   void write_back_mappings();
   void write_back_mappings(Ino file);
   void write_back_mappings(Ino file, std::uint64_t offset, std::uint64_t length);
-  void clean_mappings(Ino file);          // keeps the pages; needs the kernel's inode lock
-  void clean_holes(Ino file);             // the same, if a mapping may have stored into a hole
+  void clean_mappings(Ino file);  // keeps the pages; needs the kernel's inode lock
+  void clean_holes(Ino file);     // the same, if a mapping may have stored into a hole
+  // After a change has failed, under its pin: whether the room of the file's own holes may help.
+  bool frees_holes_for(Ino file, Reason failure, unsigned attempt);
   std::map<Ino, bool> directory_locks();  // see KernelCache; blocks
 
   // The kernel's references to inodes (docs/architecture/inode-lifetime.md).

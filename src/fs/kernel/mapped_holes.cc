@@ -8,7 +8,8 @@
 namespace etcfs::fs {
 namespace {
 
-constexpr Nanos kRefillPause = 1ms;
+// The kernel can delay an invalidation until another request, such as a truncate, has its reply.
+constexpr Nanos kEvictionTimeout = 5s;
 
 bool means_no_room(Reason reason) {
   return reason == Reason::kNoSpace || reason == Reason::kQuota || reason == Reason::kMetadataFull;
@@ -18,12 +19,8 @@ bool means_no_room(Reason reason) {
 
 MappedHoles::MappedHoles(const Deps& deps) : d_(deps) {
   d_.io.holes().on_shortage([this] {
-    if (!is_running() || std::exchange(evicting_all_, true)) return;
-    d_.lifecycle.spawn([this] {
-      for (const Ino file : d_.io.holes().files())
-        if (d_.io.holes().reserved(file) > 0) evict(file);
-      evicting_all_ = false;
-    });
+    for (const Ino file : d_.io.holes().files())
+      if (is_running() && d_.io.holes().reserved(file) > 0) start_eviction(file);
   });
 }
 
@@ -32,7 +29,7 @@ bool MappedHoles::admit(const InodeRef& file, std::uint64_t from, std::uint64_t 
   if (stopped_ || !d_.opens.may_be_mapped_writable(file->ino)) return true;
   const Holes holes = HoleReservations::find(file, from, to);
   if (holes.blocks == 0) return true;
-  const bool counted = d_.io.holes().contains(file->ino);
+  const bool counted = d_.io.holes().are_cached(file->ino);
   if (!d_.io.holes().reserve_at_once(file, holes.blocks) && !without_room) return false;
   if (!counted) d_.kernel.invalidate_attributes(file->ino);  // st_blocks
   add(file, holes);
@@ -66,21 +63,32 @@ void MappedHoles::refill(const InodeRef& file) {
   d_.lifecycle.spawn([this, ino = file->ino] {
     while (is_running() && d_.io.holes().is_short(ino)) {
       const InodeRef current = d_.cache.find_file(ino);
-      if (!current || !reserve_pinned(current, 0) || d_.io.holes().is_short(ino)) evict(ino);
-      if (d_.io.holes().is_short(ino)) rt::sleep_for(kRefillPause);
+      const bool may_reserve = current && !d_.io.holes().in_shortage();
+      if (!may_reserve || !reserve_pinned(current, 0) || d_.io.holes().is_short(ino)) evict(ino);
     }
     refilling_.erase(ino);
   });
 }
 
 // The kernel writes the dirty pages back first, and they use the reservation.
-void MappedHoles::evict(Ino file) {
-  const std::optional<Holes> holes = d_.io.holes().begin_eviction(file);
-  if (!holes) return;
-  if (holes->blocks > 0)
-    d_.pages.invalidate_touched(file, holes->first << kBlockShift,
-                                (holes->end - holes->first) << kBlockShift);
-  d_.io.holes().end_eviction(file);
+void MappedHoles::start_eviction(Ino file) {
+  if (!evicting_.insert(file).second) return;
+  d_.lifecycle.spawn([this, file] {
+    const Holes holes = d_.io.holes().begin_eviction(file);
+    if (holes.blocks > 0)
+      d_.pages.invalidate_touched(file, holes.first << kBlockShift,
+                                  (holes.end - holes.first) << kBlockShift);
+    d_.io.holes().end_eviction(file);
+    evicting_.erase(file);
+    evicted_.notify_all();
+  });
+}
+
+bool MappedHoles::evict(Ino file) {
+  if (!is_running() || (!are_cached(file) && d_.io.holes().reserved(file) == 0)) return false;
+  start_eviction(file);
+  return evicted_.wait_until(rt::now() + kEvictionTimeout,
+                             [&] { return !evicting_.contains(file); });
 }
 
 void MappedHoles::note_mappable(Ino ino) {
@@ -103,7 +111,7 @@ void MappedHoles::note_inherited(Ino file) {
   });
 }
 
-bool MappedHoles::are_cached(Ino file) const { return d_.io.holes().contains(file); }
+bool MappedHoles::are_cached(Ino file) const { return d_.io.holes().are_cached(file); }
 
 void MappedHoles::forget(Ino file) { d_.io.holes().forget(file); }
 

@@ -43,6 +43,7 @@ class MappedHoles {
   void note_inherited(Ino file);
 
   bool are_cached(Ino file) const;
+  bool evict(Ino file);   // true if that may have made room; blocks
   void forget(Ino file);  // its pages are gone, or cannot be mapped writable
   void stop();
 
@@ -51,11 +52,12 @@ class MappedHoles {
   void add(const InodeRef& file, const Holes& holes);
   Result<void> reserve_pinned(const InodeRef& file, std::uint64_t more);
   void refill(const InodeRef& file);
-  void evict(Ino file);  // blocks
+  void start_eviction(Ino file);
 
   const Deps d_;
-  std::set<Ino> refilling_;
-  bool evicting_all_ = false, stopped_ = false;
+  std::set<Ino> refilling_, evicting_;
+  rt::Condition evicted_;
+  bool stopped_ = false;
 };
 
 }  // namespace etcfs::fs

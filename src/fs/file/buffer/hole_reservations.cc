@@ -3,6 +3,11 @@
 #include <utility>
 
 namespace etcfs::fs {
+namespace {
+
+constexpr Nanos kShortage = 20ms;  // after the last sign of one
+
+}  // namespace
 
 Holes HoleReservations::find(const InodeRef& file, std::uint64_t from, std::uint64_t to) {
   const DataUse data(file);
@@ -43,8 +48,8 @@ bool HoleReservations::reserve_at_once(const InodeRef& file, std::uint64_t more)
   if (blocks == 0) return true;
   const DataUse data(file);
   SpaceReservation space(ledger_, *file);
-  if (host_.metadata_is_full() || !has_quota(*file, blocks) || !ledger_.has_spare(blocks) ||
-      !ledger_.reserve_spare(space, blocks))
+  if (in_shortage() || host_.metadata_is_full() || !has_quota(*file, blocks) ||
+      !ledger_.has_spare(blocks) || !ledger_.reserve_spare(space, blocks))
     return false;
   keep(file, space);
   return true;
@@ -53,6 +58,7 @@ bool HoleReservations::reserve_at_once(const InodeRef& file, std::uint64_t more)
 // A shortage evicts the holes of all files, also of this one, so the amount can fall meanwhile.
 Result<void> HoleReservations::reserve(const InodeRef& file, std::uint64_t more) {
   const DataUse data(file);
+  if (in_shortage()) rt::sleep_until(shortage_until_);
   for (std::uint64_t blocks = 0; (blocks = missing(file->ino, more)) > 0;) {
     if (host_.metadata_is_full()) return Reason::kMetadataFull;
     SpaceReservation space(ledger_, *file);
@@ -91,9 +97,9 @@ void HoleReservations::fill(InodeState& file, std::uint64_t holes, std::uint64_t
   count -= std::min(count, holes);
 }
 
-std::optional<Holes> HoleReservations::begin_eviction(Ino file) {
+Holes HoleReservations::begin_eviction(Ino file) {
   const auto it = files_.find(file);
-  if (it == files_.end() || it->second.leaving) return std::nullopt;
+  if (it == files_.end()) return {};
   it->second.leaving = it->second.cached.blocks;
   return std::exchange(it->second.cached, {});
 }
@@ -129,8 +135,19 @@ std::vector<Ino> HoleReservations::files() const {
   return all;
 }
 
-bool HoleReservations::any_reserved() const {
-  return std::ranges::any_of(files_, [](const auto& f) { return f.second.space.blocks() > 0; });
+void HoleReservations::note_shortage() {
+  const auto reserves = [](const auto& file) { return file.second.space.blocks() > 0; };
+  if (!on_shortage_ || std::ranges::none_of(files_, reserves)) return;
+  shortage_until_ = rt::now() + kShortage;
+  on_shortage_();
+}
+
+bool HoleReservations::will_free() const {
+  return std::ranges::any_of(files_, [](const auto& file) {
+    const FileData& data = *file.second.data;
+    return file.second.space.blocks() > 0 &&
+           !(data.reserved.awaits_more() && data.lock.has_writer());
+  });
 }
 
 }  // namespace etcfs::fs

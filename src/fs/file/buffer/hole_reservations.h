@@ -42,25 +42,29 @@ class HoleReservations {
   bool reserve_at_once(const InodeRef& file, std::uint64_t more);
   Result<void> reserve(const InodeRef& file, std::uint64_t more);
   void add(const InodeRef& file, const Holes& cached) { entry(file).cached.add(cached); }
-  bool contains(Ino file) const { return files_.contains(file); }
+  bool are_cached(Ino file) const {
+    const auto it = files_.find(file);
+    return it != files_.end() && it->second.wanted(0) > 0;
+  }
   bool is_short(Ino file) const;
   std::uint64_t reserved(Ino file) const;
 
   // A writeback fills holes. It takes `blocks` of the file's reserved ones.
   void fill(InodeState& file, std::uint64_t holes, std::uint64_t blocks, SpaceReservation& into);
 
-  // The caller invalidates the returned range in between. Nothing: an eviction is under way.
-  std::optional<Holes> begin_eviction(Ino file);
+  // The caller invalidates the returned range in between.
+  Holes begin_eviction(Ino file);
   void end_eviction(Ino file);
   void forget(Ino file);  // no mapping can store into it any more
   std::vector<Ino> files() const;
 
   // The handler learns that a writer of any node lacks space or quota. It must not block.
   void on_shortage(std::function<void()> handler) { on_shortage_ = std::move(handler); }
-  void note_shortage() const {
-    if (on_shortage_ && any_reserved()) on_shortage_();
-  }
-  bool any_reserved() const;
+  void note_shortage();
+  // While the writer asks, nothing new is reserved, or it would never see the end.
+  bool in_shortage() const { return rt::now() < shortage_until_; }
+  // False for a file whose own writer waits for room: its dirty pages wait for that writer.
+  bool will_free() const;
 
  private:
   struct Entry {
@@ -88,6 +92,7 @@ class HoleReservations {
   const FileHost& host_;
   std::map<Ino, Entry> files_;
   std::function<void()> on_shortage_;
+  Time shortage_until_{};
 };
 
 }  // namespace etcfs::fs

@@ -75,7 +75,7 @@ class ReservationLedger {
     return !quota_ || quota_->admits_mapped_overwrite(inode.rec().volume);
   }
   Result<void> obtain_quota(const InodeState& inode, Amount more) const {  // blocks
-    return host_.obtain_quota(QuotaScope::of(inode), more);
+    return await(inode, [&] { return host_.obtain_quota(QuotaScope::of(inode), more); });
   }
   // The file's next writeback will free blocks and extents.
   void expect_truncate(const InodeState& inode) const {
@@ -90,7 +90,7 @@ class ReservationLedger {
   // writers that each kept a part of the last free blocks would wait for each other. May block.
   Result<void> admit(Reservation& into, const InodeRef& inode, SpaceDemand demand) {
     into.reset();
-    ETCFS_CHECK(admission_.reserve(inode, demand));
+    ETCFS_CHECK(await(*inode, [&] { return admission_.reserve(inode, demand); }));
     into.add(demand.blocks);
     return {};
   }
@@ -144,6 +144,13 @@ class ReservationLedger {
   }
 
  private:
+  template <class Obtain>
+  static Result<void> await(const InodeState& inode, Obtain obtain) {
+    ++inode.data->reserved.waiters_;
+    const Result<void> obtained = obtain();
+    --inode.data->reserved.waiters_;
+    return obtained;
+  }
   std::uint64_t spare_headroom() const {
     return std::max(space_.spare_headroom(), space_.overwrite_reserve());
   }
