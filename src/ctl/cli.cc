@@ -106,6 +106,8 @@ void add_mkfs(CLI::App& app, Parsed& p) {
   sub->add_flag("--foreign", p.mkfs.foreign,
                 "With --force: also a filesystem that this etcd does not know. Nobody must have it "
                 "mounted");
+  sub->add_flag("--insecure-etcd", p.mkfs.insecure_etcd,
+                "Accept an etcd that any host on the network can write");
   sub->add_option("--ttl", p.ttl_s,
                   "With --force: seconds after which a silent node counts as dead")
       ->type_name("DURATION")

@@ -22,6 +22,7 @@ struct MkfsOptions {
   std::string uuid;  // 16 bytes; empty: a random one
   bool force = false;
   bool foreign = false;                 // also what this etcd does not know
+  bool insecure_etcd = false;           // accept one that any host on the network can write
   Nanos ttl = std::chrono::seconds(3);  // of the nodes: so long a living one may seem dead
 };
 int mkfs(const Context& context, const MkfsOptions& options);

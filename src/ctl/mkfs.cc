@@ -108,6 +108,11 @@ class Mkfs {
     if (!running) return c_.fail_etcd(running.error());
     if (!running->kvs.empty())
       return c_.fail("etcfsctl qualify is running with this --fs: wait until it has ended");
+    if (const std::string open = o_.insecure_etcd ? "" : find_open_endpoint(c_); !open.empty())
+      return c_.fail(fmt::format(
+          "etcd at {} asks for neither a client certificate nor a login, so any host that reaches "
+          "it would control all files: secure it as docs/install.md shows, or pass --insecure-etcd",
+          open));
     auto taken = name_taken(c_.kv, c_.keys, c_.deadline());
     if (!taken) return c_.fail_etcd(taken.error());
     if (*taken && !o_.force)

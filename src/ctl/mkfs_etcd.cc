@@ -6,6 +6,7 @@
 #include <map>
 
 #include "ctl/progress/waiting.h"
+#include "meta/etcd/exposure.h"
 #include "meta/paged_range.h"
 #include "meta/schema/features.h"
 #include "meta/schema/repair_mark.h"
@@ -105,6 +106,15 @@ Result<bool> name_taken(meta::Kv& kv, const meta::Keys& keys, Time deadline) {
     if (!reply.kvs.empty()) return true;
   }
   return false;
+}
+
+std::string find_open_endpoint(const Context& context) {
+  const Common& common = context.common;
+  return meta::find_open_endpoint({.endpoints = common.endpoints,
+                                   .ca_file = common.ca_file,
+                                   .cert_file = common.cert_file,
+                                   .key_file = common.key_file},
+                                  context.keys.prefix() + "!", context.deadline() - rt::now());
 }
 
 Result<bool> listen(Nanos ttl, const std::function<Result<bool>()>& moved) {

@@ -10,6 +10,7 @@
 #include <vector>
 
 #include "base/result.h"
+#include "ctl/session.h"
 #include "meta/kv.h"
 #include "meta/schema/keys.h"
 #include "meta/schema/records.h"
@@ -18,6 +19,10 @@ namespace etcfs::ctl {
 
 // Does anything but epoch/ keys stand under the prefix? Blocks.
 Result<bool> name_taken(meta::Kv& kv, const meta::Keys& keys, Time deadline);
+
+// An endpoint at which any host on the network can write the filesystem's keys; empty if there is
+// none. Blocks the thread.
+std::string find_open_endpoint(const Context& context);
 
 struct Liveness {
   std::vector<NodeName> alive;  // their beats moved within the TTL

@@ -56,7 +56,7 @@ class Site:
             options = ",".join(filter(None, ["device=/dev/shared", self._options, "_netdev,noauto"]))
             (host / "etc/fstab").write_text(f"{self.bed.endpoints}/{FS} {MOUNT} etcfs {options} 0 0\n")
             host.run(f"dpkg -i /tmp/etcfs.deb; mkdir -p {MOUNT}; systemctl daemon-reload")
-        self.a.run(f"etcfsctl mkfs --etcd {self.bed.endpoints} --fs {FS} --device /dev/shared")
+        self.a.run(f"etcfsctl mkfs --insecure-etcd --etcd {self.bed.endpoints} --fs {FS} --device /dev/shared")
         for host in self.hosts:
             host.run(f"mount {MOUNT}")
 

@@ -25,7 +25,8 @@ def set_up(site: Site) -> None:
     source, standby = site.hosts
     key = source.run("ssh-keygen -q -t ed25519 -N '' -f /root/.ssh/id_ed25519; cat /root/.ssh/id_ed25519.pub")
     standby.run(f"""truncate -s 1G /var/standby.img; mkdir -p {STANDBY}
-                    etcfsctl mkfs --etcd {site.bed.endpoints} --fs standby --device /var/standby.img""")
+                    etcfsctl mkfs --insecure-etcd --etcd {site.bed.endpoints} --fs standby \\
+                        --device /var/standby.img""")
     standby.run(step(GUIDE, "confine-key", {"ssh-ed25519 AAAA...": key}))
     start_standby(site)
     source.run(f"""echo {standby.address} standby >>/etc/hosts

@@ -56,6 +56,8 @@ class Testbed(EtcdBed):
             args = ("--no-features", *args)
         elif release_bin_dir("b"):  # it enables only the features that its nodes know
             program = release_bin_dir("b") / "etcfsctl"
+        if self.members[0] != "127.0.0.1" and "--insecure-etcd" in run([program, "mkfs", "--help"]).stdout:
+            args = ("--insecure-etcd", *args)  # the network is the bed's own, and earlier releases lack the option
         return run([program, "mkfs", "--etcd", self.endpoints, "--fs", self.fs, "--device", self.device, *args])
 
     def mountpoint(self, node):

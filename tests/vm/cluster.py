@@ -148,7 +148,8 @@ class Cluster:
         self.disk.attach(node)
 
     def ctl(self, arguments: str, fs: str = FS) -> str:
-        return f"etcfsctl {arguments} {self.connection} --fs {fs}"
+        insecure = " --insecure-etcd" if arguments.startswith("mkfs ") else ""  # the rig's network is private
+        return f"etcfsctl {arguments}{insecure} {self.connection} --fs {fs}"
 
     def mkfs(self, options: str = "") -> str:
         return self.a.run(self.ctl(f"mkfs --device {self.disk.path} {options}"))

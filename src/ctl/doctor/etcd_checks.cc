@@ -4,6 +4,7 @@
 #include <sstream>
 
 #include "ctl/doctor/checks.h"
+#include "ctl/mkfs_etcd.h"
 #include "ctl/output.h"
 #include "ctl/pacing/tool_kv.h"
 #include "input/members_file.h"
@@ -75,6 +76,16 @@ Check check_rights(const Context& context) {
       "etcd-rights", outcome.done(), kError,
       fmt::format("this user may {}read and write {}", outcome.done() ? "" : "not ", prefix),
       "Run 'etcdctl role grant-permission ROLE --prefix=true readwrite " + prefix + "'.");
+}
+
+Check check_exposure(const Context& context) {
+  const std::string open = find_open_endpoint(context);
+  return verdict("etcd-exposure", open.empty(), kWarning,
+                 open.empty()
+                     ? "other hosts need a client certificate or a login, or cannot connect"
+                     : "any host that reaches " + open + " can write to etcd",
+                 "Such a host controls all files. Require client certificates, as docs/install.md "
+                 "shows.");
 }
 
 Check check_compaction(const Context& context) {
@@ -201,6 +212,7 @@ void check_etcd(const Common& common, Checks& checks,
     checks.push_back(check_latency(context));
     check_status(context, checks);
     checks.push_back(check_compaction(context));
+    checks.push_back(check_exposure(context));
     checks.push_back(common.fs_name.empty() ? Check{"etcd-rights", kSkipped, "give --fs"}
                                             : check_rights(context));
     if (checks.back().level != kOk) return;

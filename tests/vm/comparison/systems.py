@@ -46,7 +46,7 @@ ETCFS = System(
                                                          f"ETCD_ADVERTISE_CLIENT_URLS=http://{SERVER}:2379"),
             "start etcd": "systemctl start etcd"},
     configure={}, start={},
-    create={"mkfs": f"etcfsctl mkfs --etcd {SERVER}:2379 --fs data --device {PART}1"},
+    create={"mkfs": f"etcfsctl mkfs --insecure-etcd --etcd {SERVER}:2379 --fs data --device {PART}1"},
     mount_arguments=f"-t etcfs -o device={PART}1 {SERVER}:2379/data", stop="",
     daemons={"a": "etcfs", "c": "etcd"},
     timeouts=("a", "etcfs --help | grep -e --ttl"))
