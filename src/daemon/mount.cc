@@ -14,6 +14,7 @@
 #include "base/log.h"
 #include "fuse/thread_pool.h"
 #include "input/mounts.h"
+#include "os/bare_mount_point.h"
 #include "rt/post_fd.h"
 
 namespace etcfs::daemon {
@@ -31,6 +32,13 @@ std::string describe_mount_error(int error) {
     default:
       return std::string("mount failed: ") + std::strerror(error);
   }
+}
+
+void warn_of_hidden_files(const std::string& mountpoint) {
+  const auto bare = os::BareMountPoint::open(mountpoint);
+  if (const std::string name = bare ? bare->first_name().value_or("") : ""; !name.empty())
+    ETCFS_LOG_WARN("the mount point is not empty, and the mount hides its files",
+                   log::field("mountpoint", mountpoint), log::field("example", name));
 }
 
 // On a thread of its own.
@@ -76,6 +84,7 @@ Result<int> mount_fuse(int fuse_fd, const std::string& mountpoint, const std::st
                        const LoopBacking& backing) {
   const int fd = fuse_fd < 0 ? -1 : ::fcntl(fuse_fd, F_DUPFD_CLOEXEC, 3);
   if (fd < 0) return invalid("/dev/fuse cannot be opened; try modprobe fuse");
+  warn_of_hidden_files(mountpoint);
   const std::string data = "fd=" + std::to_string(fd) +
                            ",rootmode=40000,user_id=0,group_id=0,default_permissions,allow_other" +
                            (more_data.empty() ? "" : ",") + more_data;

@@ -115,6 +115,18 @@ class HostSetups(testbed.Case):
             self.eventually(expected, warnings)
         self.eventually(None, lambda: self.bed.pid("hidden"))
 
+    def test_a_mount_over_files_is_reported(self):
+        def reports(node):
+            done = run([bin_dir() / "etcfsctl", "doctor", "--json", self.bed.mountpoint(node)], check=False)
+            (check,) = [check for check in json.loads(done.stdout)["checks"] if check["name"] == "mount-point"]
+            return check["result"], check["detail"], self.bed.log(f"node-{node}").read_text().count("example=nightly")
+
+        (self.directory("covering") / "nightly").touch()
+        self.bed.mount("covering")
+        self.assertEqual(("warning", "the mount hides local files, such as 'nightly'", 1), reports("covering"))
+        self.assertEqual(("ok", "no local files lie beneath the mount", 0), reports("a"))
+        self.bed.umount("covering")
+
     def test_a_signal_unmounts_a_mount_that_has_moved(self):
         point, moved = self.bed.mount("moving"), self.directory("moved")
         run(["mount", "--move", point, moved])

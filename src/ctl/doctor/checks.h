@@ -35,6 +35,9 @@ Check check_extents(const Context& context, std::uint64_t quota_bytes);
 // Warns of this filesystem's daemons on this host that have no path to their mount.
 void check_mount_paths(const Common& common, Checks& checks);
 
+// Warns of local files beneath the mount that holds `path`.
+Check check_mount_point(const std::string& path);
+
 // Connects to each live node from this host. Blocks.
 void check_peer_channel(const Overview& overview, Checks& checks);
 

@@ -322,6 +322,7 @@ int examine(const Common& common, std::string device, std::ostream& out) {
   check_kernel_features(os::probe_kernel(), kind_of_mount(common), checks);
   if (!common.mountpoint.empty()) checks.push_back(check_mount(common.mountpoint));
   if (!common.mountpoint.empty()) checks.push_back(check_lost_changes(common.mountpoint));
+  if (!common.mountpoint.empty()) checks.push_back(check_mount_point(common.mountpoint));
   check_mount_paths(common, checks);
   if (device.empty()) device = common.setting("device");
   if (device.empty()) {
