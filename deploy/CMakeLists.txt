@@ -8,7 +8,7 @@ install(PROGRAMS running-mounts selinux/selinux-module DESTINATION libexec/etcfs
 install(FILES selinux/etcfs.cil DESTINATION share/etcfs/selinux)
 install(FILES etcfs.toml.example firewalld.xml needrestart.conf DESTINATION share/etcfs)
 install(FILES systemd/etcfs-backup@.timer systemd/etcfs-cluster.timer systemd/etcfs-replicate@.timer
-        DESTINATION lib/systemd/system)
+              systemd/etcfs-wait@.service DESTINATION lib/systemd/system)
 install(PROGRAMS fence/ebs-force-detach DESTINATION share/etcfs/fence)
 install(DIRECTORY prometheus DESTINATION share/etcfs PATTERN "*test*" EXCLUDE)
 install(DIRECTORY grafana DESTINATION share/etcfs OPTIONAL)

@@ -114,6 +114,8 @@ class Shapes(SiteCase):
 
         self.cluster(admin, f"add --via a --yes {CA_KEY} d")
         self.expect_healthy(a, "abc", "abcd")
+        a.run("cp /etc/etcfs-etcd/{ca,member}.pem /root")
+        self.assertEqual([self.admits(b, a, "/root"), self.admits(b, d, "/etc/etcfs-etcd")], [True, False])
         writer.add(d)
         a.run(f"systemd-run --service-type exec --working-directory {MOUNT} sleep 600")
         self.refused(b, "remove --yes a", rf"a: programs use {MOUNT} \(sleep, pid \d+\); stop")
@@ -122,10 +124,18 @@ class Shapes(SiteCase):
         self.assertIn("a has been removed already", self.cluster(b, "remove --yes a"))
         self.refused(b, "remove --yes x", "no host 'x'")
         self.expect_healthy(d, "bcd", "bcd")
+        self.assertEqual([self.admits(member, a, "/root") for member in (b, c, d)], [False] * 3)
+        self.assertTrue(self.admits(b, d, "/etc/etcfs-etcd"))
         b.run("systemctl is-enabled etcfs-backup@mnt-data.timer")
         self.assertEqual(self.doctor(d), {})
         self.assertEqual(a.attempt(f"mountpoint -q {MOUNT} || systemctl -q is-active etcfs-etcd")[0], 3)
         writer.verify(b, d)
+
+    def admits(self, member, host, directory):
+        """Whether the member's peer port serves a host with the member certificate in that directory."""
+        return "etcdserver" in host.attempt(
+            f"printf 'GET /version HTTP/1.0\\r\\n\\r\\n' | openssl s_client -quiet -CAfile {directory}/ca.pem "
+            f"-cert {directory}/member.pem -connect {member.address}:24399")[1]
 
     def test_a_witness_without_ssh(self):
         admin, *hosts = self.boot("admin", "a", "b", "w", "c")

@@ -24,9 +24,12 @@ BASE_PACKAGES = ("systemd", "systemd-sysv", "dbus", "openssh-server", "openssh-c
 
 
 class SiteCase(unittest.TestCase):
+    more_packages = ()
+
     @classmethod
     def setUpClass(cls):
-        cls.base = roots.minimal("bookworm", BASE_PACKAGES, "systemd")
+        cls.base = roots.minimal("bookworm", BASE_PACKAGES + cls.more_packages,
+                                 "-".join(("systemd", *cls.more_packages)))
         cls.packages = [package("deb"), package("etcd")]
 
     def setUp(self):
@@ -119,9 +122,12 @@ class SiteCase(unittest.TestCase):
                     self.assertEqual(run.wait(), 0, line)
                     return reached
 
-    def reboot(self, hosts, orderly):
+    def shut_down(self, hosts, orderly):
         if orderly:
             in_parallel(lambda host: host.attempt("systemctl --no-block poweroff"), hosts)
         in_parallel(Host.await_power_off if orderly else Host.power_off, hosts)
+
+    def reboot(self, hosts, orderly):
+        self.shut_down(hosts, orderly)
         for host in hosts:
             host.power_on(wait=False)

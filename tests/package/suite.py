@@ -11,6 +11,7 @@
   source13    the same on Debian 13
   testing     the same on Debian testing, whose compiler and libraries are the newest
   cluster     etcfsctl cluster on hosts with systemd and sshd; cluster.CLASS[.TEST] runs a part of it
+  cluster_services  reboots such a cluster under the manual's PostgreSQL units; it has parts in the same way
 
 These parts run only if they are named:
 
@@ -184,8 +185,6 @@ class Guide(Case):
                                  f"ip address add {address}/24 dev eth0; ip link set eth0 up; ip link set lo up; "
                                  f"nsenter --net={self.switch} ip link set {name} master br0 up")
         root = roots.Root(self.bed, name, debian12_with_package())
-        for program in ("etcd", "etcdctl"):
-            shutil.copy(shutil.which(program), root / "usr/bin")
         (root / "etc/hosts").write_text("".join(f"{ip} {member}\n" for member, ip in self.MEMBERS.items()))
         shutil.copytree(self.bed.dir / "pki", root / "pki")
         root.wrapper = ["nsenter", f"--net={net}", "env", "no_proxy=*", "unshare", "--uts",
@@ -197,9 +196,9 @@ class Guide(Case):
         run(["bash", "-ec", guide_step("certificates")], cwd=self.bed.dir)
         for name, ip in self.MEMBERS.items():
             member = self.host(name, ip)
-            member.sh(f"useradd --system etcd; cd /pki; NAME={name}\n{guide_step('member')}")
-            member.sh("install -d -o etcd /var/lib/etcd")
-            start = "set -a; . /etc/default/etcd; exec setpriv --reuid etcd --regid etcd --clear-groups etcd"
+            member.sh(f"dpkg -i {member.copy_in(package('etcd'))}; cd /pki; NAME={name}\n{guide_step('member')}")
+            start = ("set -a; . /etc/etcfs-etcd/environment; "
+                     "exec setpriv --reuid etcfs-etcd --regid etcfs-etcd --clear-groups /usr/libexec/etcfs-etcd/etcd")
             etcd = self.bed.spawn(name, member.argv(start), env={"PATH": roots.ENVIRONMENT["PATH"]})
             self.addCleanup(etcd.wait)
             self.addCleanup(etcd.kill)
@@ -267,7 +266,8 @@ class Workflow(unittest.TestCase):
 DEFAULT_PARTS = {"deb": "__main__.Deb", "rpm": "rpms.Rpm", "tarball": "__main__.Tarball",
                  "repository": "repositories.Repository", "arguments": "arguments.Arguments", "guide": "__main__.Guide",
                  "source12": "__main__.Source.test_debian12", "source13": "__main__.Source.test_debian13",
-                 "testing": "__main__.Source.test_debian_testing", "cluster": "cluster"}
+                 "testing": "__main__.Source.test_debian_testing", "cluster": "cluster",
+                 "cluster_services": "cluster_services"}
 PARTS = {**DEFAULT_PARTS, "arm64": "arm64.Arm64", "workflow": "__main__.Workflow"}
 
 
@@ -282,7 +282,7 @@ def main():
     parser.add_argument("--cmake", action="append", default=[], metavar="ARG",
                         help="for the source builds, such as --cmake=-DCMAKE_BUILD_TYPE=None (unoptimized)")
     parser.parse_intermixed_args(namespace=options)
-    if unknown := {part for part in options.parts if not part.startswith("cluster.")} - set(PARTS):
+    if unknown := {part for part in options.parts if not re.match(r"cluster\w*\.", part)} - set(PARTS):
         parser.error(f"unknown part {min(unknown)}; the parts are {', '.join(PARTS)}")
     if os.geteuid() != 0:
         parser.error("run it as root")

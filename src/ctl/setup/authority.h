@@ -3,6 +3,7 @@
 
 #include <cstdint>
 #include <string>
+#include <vector>
 
 #include "ctl/setup/messages.h"
 
@@ -25,6 +26,10 @@ class Authority {
  private:
   std::string certificate_, key_;
 };
+
+// A CRL in PEM that names every member certificate of these hosts. etcd reads it for each new
+// connection, and does not check who has signed it.
+Result<std::string> revocation_list(const std::vector<std::string>& host_ids);
 
 Result<std::int64_t> expiry_of(const std::string& certificate);  // Unix time
 

@@ -160,7 +160,7 @@ std::vector<Declaration> declarations() {
            {{"OLD", "Its name"}, {"NEW", form + " (default: the same name)", true}}},
           {"renew", "Give all hosts new certificates, without a restart", renew_certificates,
            "ca-key,days,write,new-ca,via,wait,yes"},
-          {"upgrade", "Restart etcd's members in turn with the installed version or a new quota",
+          {"upgrade", "Update the hosts' units, and restart outdated members of etcd in turn",
            upgrade_members, "quota,via,allow-pause,wait"},
           {"defrag", "Shrink the files of etcd's members, one at a time", defragment_members,
            "via,allow-pause,wait"},

@@ -79,6 +79,19 @@ std::size_t Description::member_count() const {
   return static_cast<std::size_t>(std::ranges::count(staying(), true, &Host::member));
 }
 
+void Description::erase_hosts(const std::function<bool(const Host&)>& is_gone) {
+  for (const Host& host : hosts)
+    if (is_gone(host)) revoked.push_back(host.id);
+  std::erase_if(hosts, is_gone);
+}
+
+std::vector<std::string> Description::barred() const {
+  std::vector<std::string> ids = revoked;
+  for (const Host& host : hosts)
+    if (!host.member) ids.push_back(host.id);
+  return ids;
+}
+
 std::string Description::client_url(const Host& host) const { return url_of(host, port); }
 std::string Description::peer_url(const Host& host) const { return url_of(host, port + 1); }
 
@@ -120,7 +133,7 @@ Result<void> Description::validate() const {
            input::parse_ip_address(host.address) == host.address;
   };
   if (!is_id(id) || !is_id(token) || !is_printable(founders) || endpoints().empty() ||
-      !std::ranges::all_of(hosts, is_valid))
+      !std::ranges::all_of(hosts, is_valid) || !std::ranges::all_of(revoked, is_id))
     return invalid("the description of the cluster is damaged");
   return {};
 }

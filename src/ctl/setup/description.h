@@ -4,6 +4,7 @@
 #pragma once
 
 #include <cstdint>
+#include <functional>
 #include <string>
 #include <vector>
 
@@ -52,6 +53,7 @@ struct Description {
 
   std::vector<Host> hosts;
   std::vector<std::string> removed;  // names, so that a repeated removal succeeds
+  std::vector<std::string> revoked;  // the ids of all former hosts
 
   const Host* find(const std::string& host_id) const;
   Host* find(const std::string& host_id);
@@ -61,6 +63,11 @@ struct Description {
   std::vector<Host> disk_hosts() const;  // of those
   std::string backup_host() const;       // the name of the first of those
   std::size_t member_count() const;      // of those that stay
+
+  void erase_hosts(const std::function<bool(const Host&)>& is_gone);
+  // The ids whose member certificates etcd must refuse: of former hosts, and of those that are no
+  // members. The latter have one so that a removal can make them members without the CA's key.
+  std::vector<std::string> barred() const;
 
   std::string client_url(const Host& host) const;
   std::string peer_url(const Host& host) const;

@@ -41,9 +41,10 @@ NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE_WITH_DEFAULT(Description, id, revision, token
                                                 unchecked, port, quota_bytes, members_wanted,
                                                 founders, fs, device, mountpoint, mount_options,
                                                 fence_agent, qualified, uuid, formatted, hosts,
-                                                removed)
+                                                removed, revoked)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE_WITH_DEFAULT(Credentials, ca, member, client)
-NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE_WITH_DEFAULT(Installed, host, description, started, backs_up)
+NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE_WITH_DEFAULT(Installed, host, description, started, backs_up,
+                                                guarded)
 NLOHMANN_DEFINE_TYPE_NON_INTRUSIVE_WITH_DEFAULT(Facts, installed, ca, boot_id, addresses,
                                                 ssh_address, memory_bytes, free_bytes, etcd_version,
                                                 time)

@@ -21,6 +21,7 @@ struct Installed {
   Description description;
   std::string started;  // the data directory in which its member has had a log
   bool backs_up = false;
+  std::string guarded;  // the mount point that has the immutable flag and a mount unit
 };
 
 struct Facts {

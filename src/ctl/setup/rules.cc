@@ -15,6 +15,8 @@ namespace {
 
 constexpr std::uint64_t kQuotaStep = 128 * kMiB, kLargestAdvisedQuota = 8 * kGiB;
 constexpr std::uint64_t kLogBytes = 512 * kMiB;  // etcd's write-ahead log
+// After a snapshot, etcd keeps 5,000 entries in memory for slow members. An entry is a whole batch.
+constexpr std::uint64_t kLogMemoryBytes = (kSnapshotCount + 5000) * 77 * kKiB;
 
 struct Voters {
   std::size_t others = 0;
@@ -108,10 +110,11 @@ Result<void> assign_members(Description& description, bool allow_two,
   return {};
 }
 
-// A full member needs 3.5 times its quota in memory (docs/sizing.md), and its defragmentation
-// makes a copy of the file.
+// A full member needs 3.5 times its quota in memory beside its log (docs/sizing.md), and its
+// defragmentation makes a copy of the file.
 std::uint64_t fitting_quota(const Facts& facts, bool has_disk) {
-  const std::uint64_t memory = facts.memory_bytes / 4 * (has_disk ? 2 : 3);
+  const std::uint64_t share = facts.memory_bytes / 4 * (has_disk ? 2 : 3);
+  const std::uint64_t memory = share - std::min(share, kLogMemoryBytes);
   const std::uint64_t space = facts.free_bytes - std::min(facts.free_bytes, kLogBytes);
   return std::min({memory / 7 * 2, space / 2, kLargestAdvisedQuota}) / kQuotaStep * kQuotaStep;
 }

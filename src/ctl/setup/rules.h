@@ -17,6 +17,9 @@ Result<void> require_distinct(const std::vector<Host>& hosts);
 Result<void> assign_members(Description& description, bool allow_two,
                             const std::set<std::string>& preferred = {});
 
+// etcd's --snapshot-count. By default, 3.5 keeps 100,000 entries of its log, whatever their size.
+inline constexpr std::uint64_t kSnapshotCount = 5000;
+
 // The largest quota that a member on this host should have; 0 if it has too little room.
 std::uint64_t fitting_quota(const Facts& facts, bool has_disk);
 

@@ -81,11 +81,23 @@ TEST(ClusterSetup, EachShapeGetsItsMembers) {
 }
 
 TEST(ClusterSetup, TheQuotaFitsMemoryAndDisk) {
-  EXPECT_EQ(fitting_quota({.memory_bytes = 14 * kGiB, .free_bytes = 99 * kGiB}, true), 2 * kGiB);
-  EXPECT_EQ(fitting_quota({.memory_bytes = 14 * kGiB, .free_bytes = 99 * kGiB}, false), 3 * kGiB);
+  EXPECT_EQ(fitting_quota({.memory_bytes = 14 * kGiB, .free_bytes = 99 * kGiB}, true), 1792 * kMiB);
+  EXPECT_EQ(fitting_quota({.memory_bytes = 14 * kGiB, .free_bytes = 99 * kGiB}, false),
+            2816 * kMiB);
+  EXPECT_EQ(fitting_quota({.memory_bytes = 2 * kGiB, .free_bytes = 99 * kGiB}, false), 128 * kMiB);
+  EXPECT_EQ(fitting_quota({.memory_bytes = kGiB, .free_bytes = 99 * kGiB}, true), 0u);
   EXPECT_EQ(fitting_quota({.memory_bytes = 999 * kGiB, .free_bytes = 99 * kGiB}, true), 8 * kGiB);
   EXPECT_EQ(fitting_quota({.memory_bytes = 99 * kGiB, .free_bytes = kGiB}, true), 256 * kMiB);
   EXPECT_EQ(fitting_quota({.memory_bytes = 99 * kGiB, .free_bytes = kMiB}, true), 0u);
+}
+
+TEST(ClusterSetup, OnlyMembersMayUseAMemberCertificate) {
+  Description d{.hosts = {{.id = "a", .member = true}, {.id = "b", .member = true}, {.id = "c"}}};
+  EXPECT_EQ(d.barred(), (std::vector<std::string>{"c"}));
+  d.find("c")->member = true;
+  d.erase_hosts([](const Host& host) { return host.id == "a"; });
+  EXPECT_EQ(d.barred(), (std::vector<std::string>{"a"}));
+  EXPECT_EQ(d.hosts.size(), 2u);
 }
 
 TEST(ClusterSetup, NoRemovalGivesUpTheQuorum) {

@@ -71,9 +71,10 @@ Result<void> choose_quota(Coordinator& c, Description& wanted) {
     wanted.quota_bytes = std::min(wanted.quota_bytes, fitting_quota(facts, host.disk));
     if (facts.etcd_version.empty()) return invalid(host.name + ": install the package etcfs-etcd");
     if (wanted.quota_bytes == 0)
-      return invalid(fmt::format("{}: {} of memory and {} free in /var/lib are too little for etcd",
-                                 host.name, human_bytes(facts.memory_bytes),
-                                 human_bytes(facts.free_bytes)));
+      return invalid(
+          fmt::format("{}: {} of memory and {} free in /var/lib are too little for etcd; "
+                      "--quota insists",
+                      host.name, human_bytes(facts.memory_bytes), human_bytes(facts.free_bytes)));
   }
   return {};
 }

@@ -121,11 +121,11 @@ Description recovered_description(const Coordinator& c, const Host& survivor) {
   next.recoveries++;
   next.unchecked = true;
   next.founders.clear();
-  std::erase_if(next.hosts, [&](const Host& host) { return is_named(c.options().operands, host); });
+  next.erase_hosts([&](const Host& host) { return is_named(c.options().operands, host); });
   next.removed.insert(next.removed.end(), c.options().operands.begin(), c.options().operands.end());
   for (Host& host : next.hosts) host.founder = false;
   // The survivor stays, even if it was about to be replaced.
-  std::erase_if(next.hosts, [&](const Host& host) {
+  next.erase_hosts([&](const Host& host) {
     return host.id != survivor.id &&
            (host.name == survivor.name || host.address == survivor.address);
   });

@@ -218,6 +218,8 @@ Result<void> Reshaping::bring_in(const std::optional<Authority>& authority) {
   for (const Host& host : new_members())
     if (host.stage == Stage::kActive) hosts.push_back(host);
   std::ranges::stable_partition(hosts, [this](const Host& host) { return member_of(host); });
+  if (hosts.size() > joiners_.size())  // the members must accept the active hosts' certificates
+    ETCFS_CHECK(c_.run({}, Step::kSync, c_.reachable(c_.description().active())));
   for (const Host& host : hosts) {
     if (host.stage == Stage::kJoining && c_.options().write_directory.empty())
       ETCFS_CHECK(set_up_hosts(c_, {host}, issued_by(*authority, c_.options())));
@@ -243,7 +245,11 @@ Result<void> Reshaping::finish() {
     c_.use_gateway(**c_.reach(active[0]));
   else if (!leavers_.empty() && leavers_.back() == c_.gateway()->facts().installed.host)
     c_.drop_gateway();
-  return c_.run("Updating", Step::kSync, active);
+  ETCFS_CHECK(c_.run("Updating", Step::kSync, active));
+  for (const Host& host : hosts_with(c_.description().active(), &Host::member))
+    if (!c_.reach(host))
+      c_.say(host.name + " learns of this within an hour, or with 'etcfsctl cluster maintain'");
+  return {};
 }
 
 Result<void> Reshaping::carry_out() {

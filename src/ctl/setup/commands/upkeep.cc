@@ -107,6 +107,10 @@ Result<void> upgrade_members(Coordinator& c) {
     return member.alarms == std::vector<std::string>{"NOSPACE"};
   });
   if (!full) ETCFS_CHECK(store_quota());
+  const std::vector<Host> hosts = c.description().active();
+  ETCFS_CHECK(c.run("Updating", Step::kSync, c.reachable(hosts)));
+  for (const Host& host : hosts)
+    if (!c.reach(host)) c.say(host.name + " updates its units within an hour");
   ETCFS_CHECK(on_each_member(c, "Upgrading etcd on", Step::kRestartMember));
   if (!full || quota == 0) return {};
   c.say("Disarming the alarm NOSPACE");

@@ -2,7 +2,6 @@
 #include <fmt/format.h>
 
 #include <algorithm>
-#include <filesystem>
 #include <nlohmann/json.hpp>
 
 #include "base/figures.h"
@@ -13,7 +12,6 @@
 #include "ctl/process/users.h"
 #include "ctl/qualify/empty_disk.h"
 #include "ctl/setup/host/steps.h"
-#include "input/mounts.h"
 #include "input/small_file.h"
 #include "input/values.h"
 
@@ -196,9 +194,8 @@ Result<void> mount_filesystem(const StepContext& c) {
   if (!file_exists(config_file_of(d))) ETCFS_CHECK(write_config(d, own));
   ETCFS_CHECK(c.installation.follow_description());
   if (d.unchecked) ETCFS_CHECK(check_after_recovery(c));
-  std::error_code error;
-  if (!input::mount_of_path(d.mountpoint)) std::filesystem::create_directories(d.mountpoint, error);
-  const std::string unit = mount_unit_of(d);
+  ETCFS_CHECK(guard_mount_point(c));
+  const std::string unit = mount_service_of(d);
   ETCFS_CHECK(c.installation.enable(unit));
   if (c.installation.systemctl({"start", unit})) return {};
   return Err(Reason::kIo, "cannot mount: " + c.installation.last_message_of(unit));
@@ -214,7 +211,7 @@ Result<void> check_mount_unused(const StepContext& c) {
 Result<void> unmount_filesystem(const StepContext& c) {
   const Description& d = c.description();
   if (!c.installation.exists() || !file_exists(config_file_of(d))) return {};
-  ETCFS_CHECK(c.installation.disable_and_stop(mount_unit_of(d)));
+  ETCFS_CHECK(c.installation.disable_and_stop(mount_service_of(d)));
   ETCFS_CHECK(c.programs.repeat(30s, [&]() -> Result<void> {
     const std::string users = users_of(d.device);
     return users.empty() ? Result<void>() : Err(Reason::kBusy, d.device + " is still open" + users);

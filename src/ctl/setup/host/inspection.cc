@@ -171,8 +171,8 @@ Result<void> check_host(const StepContext& c) {
   };
   const bool is_new = !c.installation.exists();
   if (!file_exists("/run/systemd/system")) note(invalid("systemd is not running"));
-  if (is_new && file_exists("/etc/systemd/system/" + kMemberUnit))
-    note(invalid("/etc/systemd/system/" + kMemberUnit + " belongs to another etcd"));
+  for (const std::string& path : {"/etc/systemd/system/" + kMemberUnit, kMemberSettings})
+    if (is_new && file_exists(path)) note(invalid(path + " belongs to another etcd"));
   note(check_network(c.request, *own, is_new));
   if (!own->disk) return {};
   note(check_daemon(c));

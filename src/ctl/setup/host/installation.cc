@@ -7,6 +7,7 @@
 #include <filesystem>
 
 #include "base/text.h"
+#include "ctl/setup/authority.h"
 #include "input/small_file.h"
 #include "input/values.h"
 
@@ -37,7 +38,12 @@ Result<void> write_credentials(const Credentials& credentials) {
 
 std::string config_file_of(const Description& d) { return "/etc/etcfs/" + d.fs + ".toml"; }
 std::string members_file_of(const Description& d) { return "/var/lib/etcfs/" + d.fs + ".members"; }
-std::string mount_unit_of(const Description& d) { return "etcfs@" + d.fs + ".service"; }
+std::string mount_service_of(const Description& d) { return "etcfs@" + d.fs + ".service"; }
+
+Result<void> write_revocations(const Description& d) {
+  ETCFS_TRY(const std::string list, revocation_list(d.barred()));
+  return input::write_small_file(kRevocationFile, list, 0644);
+}
 
 bool file_exists(const std::string& path) { return ::access(path.c_str(), F_OK) == 0; }
 
@@ -80,6 +86,7 @@ Result<void> Installation::install(const Request& request) {
 
 Result<void> Installation::adopt(const Description& newer) {
   if (!exists() || newer.id != description().id || !newer.is_newer_than(description())) return {};
+  if (locked_ && newer.barred() != description().barred()) ETCFS_CHECK(write_revocations(newer));
   Installed state = state_;
   state.description = newer;
   return save(std::move(state));
@@ -89,6 +96,12 @@ Result<void> Installation::note_started(const std::string& data_directory) {
   Installed state = state_;
   state.started = data_directory;
   return state_.started == data_directory ? Result<void>() : save(std::move(state));
+}
+
+Result<void> Installation::note_guarded(const std::string& mountpoint) {
+  Installed state = state_;
+  state.guarded = mountpoint;
+  return state_.guarded == mountpoint ? Result<void>() : save(std::move(state));
 }
 
 Result<void> Installation::follow_description() {
@@ -147,7 +160,7 @@ Result<void> Installation::uninstall() {
     ETCFS_CHECK(disable_and_stop(unit));
   for (const std::string& path :
        {config_file_of(description()), members_file_of(description()), kMemberSettings, kMemberFile,
-        kMemberCaFile, kClientFile, kCaFile, kEtcdctlSettings, kStateFile})
+        kMemberCaFile, kRevocationFile, kClientFile, kCaFile, kEtcdctlSettings, kStateFile})
     if (::unlink(path.c_str()) != 0 && errno != ENOENT) return system_failure(path);
   state_ = {};
   return sync_filesystem_of("/etc/etcfs");

@@ -14,11 +14,13 @@ inline const std::string kCaFile = "/etc/etcfs/cluster/ca.pem",
                          kClientFile = "/etc/etcfs/cluster/client.pem",
                          kMemberFile = "/etc/etcfs-etcd/member.pem",
                          kMemberCaFile = "/etc/etcfs-etcd/ca.pem",
+                         kRevocationFile = "/etc/etcfs-etcd/revoked.pem",
                          kMemberSettings = "/etc/etcfs-etcd/environment";
 
 std::string config_file_of(const Description& description);
 std::string members_file_of(const Description& description);
-std::string mount_unit_of(const Description& description);
+std::string mount_service_of(const Description& description);
+Result<void> write_revocations(const Description& description);  // etcd needs no restart
 bool file_exists(const std::string& path);
 Result<void> sync_filesystem_of(const std::string& path);
 
@@ -36,6 +38,7 @@ class Installation {
   Result<void> install(const Request& request);
   Result<void> adopt(const Description& description);  // if it is newer, and of this cluster
   Result<void> note_started(const std::string& data_directory);
+  Result<void> note_guarded(const std::string& mountpoint);
   // Makes the files, and the duty to back up, follow the description.
   Result<void> follow_description();
   // The mount has ended. The member's data stays.

@@ -12,6 +12,7 @@
 #include "ctl/setup/rules.h"
 #include "input/small_file.h"
 #include "input/values.h"
+#include "meta/etcd/credentials.h"
 
 namespace etcfs::ctl::setup {
 namespace {
@@ -30,6 +31,16 @@ std::string data_directory(const Description& d, const Host& own) {
 
 bool has_log(const std::string& directory) { return file_exists(directory + "/member/wal"); }
 
+// The settings that `upgrade` brings to a running member, as NAME=VALUE.
+std::vector<std::string> changeable_settings(const Description& d) {
+  return {fmt::format("ETCD_QUOTA_BACKEND_BYTES={}", d.quota_bytes),
+          fmt::format("ETCD_SNAPSHOT_COUNT={}", kSnapshotCount),
+          // It compares hashes that each compaction computes anyway. etcd's other two checks read
+          // the whole database.
+          "ETCD_EXPERIMENTAL_COMPACT_HASH_CHECK_ENABLED=true",
+          "ETCD_PEER_CRL_FILE=" + kRevocationFile};
+}
+
 // `initial` counts only at the first start.
 std::string member_settings(const Description& d, const Host& own, const std::string& initial) {
   std::string text = "# 'etcfsctl cluster' writes this file. Put other settings into a drop-in.\n";
@@ -45,7 +56,6 @@ std::string member_settings(const Description& d, const Host& own, const std::st
   set("INITIAL_CLUSTER", initial);
   set("INITIAL_CLUSTER_STATE", own.founder ? "new" : "existing");
   set("INITIAL_CLUSTER_TOKEN", d.token);
-  set("QUOTA_BACKEND_BYTES", d.quota_bytes);
   set("ENABLE_GRPC_GATEWAY", "false");
   set("PEER_CERT_ALLOWED_CN", kMemberCommonName);
   for (const std::string side : {"", "PEER_"}) {
@@ -54,11 +64,13 @@ std::string member_settings(const Description& d, const Host& own, const std::st
     set(side + "CERT_FILE", kMemberFile);
     set(side + "KEY_FILE", kMemberFile);
   }
+  for (const std::string& setting : changeable_settings(d)) text += setting + '\n';
   return text;
 }
 
 Result<void> write_settings(const Description& d, const Host& own, std::string initial = {}) {
   if (initial.empty()) initial = own.founder ? d.founders : own.name + '=' + d.peer_url(own);
+  ETCFS_CHECK(write_revocations(d));
   return input::write_small_file(kMemberSettings, member_settings(d, own, initial), 0644);
 }
 
@@ -78,6 +90,24 @@ Err lost_data(const Host& own) {
   return invalid(
       fmt::format("its etcd member has lost its data; run 'etcfsctl cluster {} {}' on another host",
                   own.stage == Stage::kActive ? "replace" : "remove", own.name));
+}
+
+// A member refuses this host's certificate until it has read that the host is to be a member.
+Result<void> check_admitted(const StepContext& c, const Host& own) {
+  ETCFS_TRY(const auto credentials,
+            meta::etcd::Credentials::load(
+                {.ca_file = kMemberCaFile, .cert_file = kMemberFile, .key_file = kMemberFile}));
+  ETCFS_TRY(const std::vector<Member> members, c.etcd.examine_members());
+  for (const Member& member : members) {
+    if (!member.healthy || member.peer_url == c.description().peer_url(own)) continue;
+    ETCFS_TRY(const input::Endpoint peer, input::parse_endpoint(member.peer_url));
+    if (meta::etcd::http_get(peer, credentials.tls_files(), "/version", 5s).empty())
+      return Err(Reason::kUnavailable,
+                 fmt::format("the etcd member on {} does not accept this host yet; run 'etcfsctl "
+                             "cluster maintain' there",
+                             member.name));
+  }
+  return {};
 }
 
 // A learner copies the data without counting for the quorum. Returns --initial-cluster.
@@ -190,6 +220,8 @@ Result<void> start_member(const StepContext& c) {
     ETCFS_TRY(const Host now, c.installation.host());
     if (now.stage != Stage::kJoining || !now.founder) return lost_data(own);
   } else if (first) {
+    if (own.stage == Stage::kActive)
+      ETCFS_CHECK(c.patiently([&] { return check_admitted(c, own); }));
     ETCFS_TRY(initial, add_as_learner(c, own));
   }
   ETCFS_CHECK(write_settings(c.description(), own, initial));
@@ -230,7 +262,9 @@ Result<void> restart_member(const StepContext& c) {
   Description wanted = c.description();
   if (c.request.quota_bytes != 0) wanted.quota_bytes = c.request.quota_bytes;
   std::error_code ignored;
-  if (runs_with(process, fmt::format("ETCD_QUOTA_BACKEND_BYTES={}", wanted.quota_bytes)) &&
+  if (std::ranges::all_of(
+          changeable_settings(wanted),
+          [&](const std::string& setting) { return runs_with(process, setting); }) &&
       std::filesystem::equivalent(process + "/exe", kEtcdPrograms + "etcd", ignored)) {
     c.reply.notes.emplace_back("its member is up to date");
     ETCFS_CHECK(c.patiently([&] { return await_health(c, own); }));

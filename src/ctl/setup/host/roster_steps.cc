@@ -65,8 +65,12 @@ Result<void> activate_host(const StepContext& c) {
 
 Result<void> sync_host(const StepContext& c) {
   ETCFS_CHECK(c.patiently([&] { return c.etcd.refresh(); }));
-  ETCFS_CHECK(c.installation.host());
-  return c.installation.follow_description();
+  ETCFS_TRY(const Host own, c.installation.host());
+  ETCFS_CHECK(c.installation.follow_description());
+  // An administrator who has disabled the service may mount in another way.
+  if (!own.disk || !c.installation.systemctl({"is-enabled", mount_service_of(c.description())}))
+    return {};
+  return guard_mount_point(c);
 }
 
 // Nothing here confirms a fence: forget_node() refuses a node that may still write.
@@ -85,7 +89,7 @@ Result<void> expel_host(const StepContext& c) {
       }));
     ETCFS_CHECK(c.patiently([&] {
       return c.etcd.update([&](Description& d) {
-        std::erase_if(d.hosts, [&](const Host& other) { return other.id == host.id; });
+        d.erase_hosts([&](const Host& other) { return other.id == host.id; });
         if (std::ranges::count(d.removed, host.name) == 0) d.removed.push_back(host.name);
       });
     }));
@@ -96,6 +100,7 @@ Result<void> expel_host(const StepContext& c) {
 Result<void> uninstall_host(const StepContext& c) {
   const std::string data = c.installation.state().started;
   ETCFS_CHECK(unmount_filesystem(c));
+  ETCFS_CHECK(release_mount_point(c));
   ETCFS_CHECK(c.installation.uninstall());
   if (file_exists(data)) c.reply.notes.push_back("its etcd member's data stays in " + data);
   return {};

@@ -29,7 +29,7 @@ Result<void> survey_cluster(const StepContext& c);
 Result<void> start_member(const StepContext& c);
 Result<void> resume_member(const StepContext& c);  // only one that has data
 Result<void> join_etcd(const StepContext& c);  // until this host can use etcd, and its member votes
-Result<void> restart_member(const StepContext& c);  // if its program or its quota is outdated
+Result<void> restart_member(const StepContext& c);  // if its program or settings are outdated
 Result<void> defragment_member(const StepContext& c);
 Result<void> copy_member(const StepContext& c);  // which has stopped, for restore_member()
 // Makes that copy the only member of a new etcd cluster, with the request's description.
@@ -41,6 +41,11 @@ Result<void> format_disk(const StepContext& c);
 Result<void> mount_filesystem(const StepContext& c);
 Result<void> check_mount_unused(const StepContext& c);
 Result<void> unmount_filesystem(const StepContext& c);
+
+// mount_point.cc
+// Makes the bare mount point immutable, and writes its mount unit. A running mount stays as it is.
+Result<void> guard_mount_point(const StepContext& c);
+Result<void> release_mount_point(const StepContext& c);
 
 // roster_steps.cc
 Result<void> store_description(const StepContext& c);
