@@ -1,11 +1,14 @@
 #include "daemon/umount.h"
 
 #include <poll.h>
+#include <signal.h>
 #include <sys/mount.h>
+#include <sys/syscall.h>
 #include <unistd.h>
 
 #include <cerrno>
 #include <cstdio>
+#include <cstdlib>
 #include <cstring>
 #include <optional>
 #include <string>
@@ -54,6 +57,14 @@ int fail(const std::string& mountpoint, const char* why, int status) {
   return status;
 }
 
+// The mount unit of `etcfsctl cluster` must not fail to stop: systemd would restart its users on the
+// old mount. A daemon detaches a busy mount by itself, and writes its mapped pages back.
+bool stop_busy_mount(int pidfd, const std::string& point) {
+  if (!std::getenv("ETCFS_STOP_IF_BUSY")) return false;
+  if (pidfd >= 0 && ::syscall(SYS_pidfd_send_signal, pidfd, SIGTERM, nullptr, 0) == 0) return true;
+  return ::umount2(point.c_str(), MNT_DETACH | UMOUNT_NOFOLLOW) == 0;
+}
+
 void wait_for_exit(int pidfd, const std::string& point) {
   pollfd ended{pidfd, POLLIN, 0};
   if (::poll(&ended, 1, kQuietMs) == 0)
@@ -75,8 +86,9 @@ int umount_helper(int argc, const char* const* argv) {
   const std::string device = mounted_device(point);
   if (device.empty()) return fail(point, "no EtcFS is mounted there", kUmountFailed);
   RunRecord::Supervisor node = RunRecord::read(device);  // the number is free afterwards
-  if (::umount2(point.c_str(), asked->flags) != 0) {
-    const int error = errno;
+  const int error = ::umount2(point.c_str(), asked->flags) == 0 ? 0 : errno;
+  const bool stopping = error == EBUSY && stop_busy_mount(node.pidfd, point);
+  if (error != 0 && !stopping) {
     if (error == EBUSY && asked->read_only_instead) {
       const Result<void> remounted = remount_read_only(point);
       return remounted ? 0 : fail(point, remounted.message().c_str(), kUmountFailed);
@@ -86,7 +98,7 @@ int umount_helper(int argc, const char* const* argv) {
   const bool in_a_hurry = (asked->flags & (MNT_FORCE | MNT_DETACH)) != 0;
   const bool used_elsewhere = ::access(bdi_directory(device).c_str(), F_OK) == 0;
   if (node.pidfd < 0) return 0;
-  if (!in_a_hurry && !used_elsewhere) wait_for_exit(node.pidfd, point);
+  if (stopping || (!in_a_hurry && !used_elsewhere)) wait_for_exit(node.pidfd, point);
   std::string why;
   std::getline(node.rest, why);  // the rest of the first line
   if (!std::getline(node.rest, why)) return 0;

@@ -93,6 +93,25 @@ class Services(SiteCase):
         self.cluster(a, "leave --yes")
         a.run(f"touch {MOUNT}/local; test ! -e /etc/systemd/system/mnt-data.mount")
 
+    def test_users_move_to_the_new_mount_although_the_old_one_is_busy(self):
+        def occupy():
+            a.run(f"systemd-run --service-type exec sh -c 'cd {MOUNT}; touch /run/busy; sleep 600'; "
+                  "until rm /run/busy; do sleep 0.1; done")
+
+        (a,) = self.boot("a")
+        self.cluster(a, f"{CREATE} a")
+        self.add_logger(a)
+        occupy()
+        a.run("systemctl restart etcfs@data")
+        self.expect_log(a, "start stop start")
+        occupy()
+        a.run(f"sync {MOUNT}/log; kill -KILL $({MAIN_PID} etcfs@data)")
+        testbed.wait_for("the restart", lambda: a.attempt(f"grep -c start {MOUNT}/log")[1] == "3", 180, 1)
+        self.expect_log(a, "start stop start start")
+        occupy()
+        a.run("systemctl stop etcfs@data")
+        self.assertEqual(a.run("systemctl is-system-running"), "running")
+
     def test_upgrade_brings_a_running_host_up_to_date(self):
         (a,) = self.boot("a")
         self.cluster(a, f"{CREATE} a")
@@ -100,9 +119,9 @@ class Services(SiteCase):
                   chattr -i {MOUNT}; touch {MOUNT}/forgotten; sed -i /SNAPSHOT_COUNT/d /etc/etcfs-etcd/environment
                   systemctl restart etcfs-etcd; systemctl start etcfs@data""")
         self.add_logger(a)
-        processes = a.run(f"{MAIN_PID} etcfs@data")
+        supervisor = a.run(f"{MAIN_PID} etcfs@data")
         self.assertIn("hides local files in /mnt/data, such as 'forgotten'", self.cluster(a, "upgrade --allow-pause"))
-        self.assertEqual(a.run(f"{MAIN_PID} etcfs@data"), processes)
+        self.assertEqual(a.run(f"{MAIN_PID} etcfs@data"), supervisor)
         self.assertIn('"snapshot-count":5000,', a.run(
             "journalctl _SYSTEMD_INVOCATION_ID=$(systemctl show --value -p InvocationID etcfs-etcd)"))
         self.assertIn("up to date", self.cluster(a, "upgrade"))

@@ -33,6 +33,7 @@ What={service}
 Where={where}
 Type=etcfs
 TimeoutSec=120
+Environment=ETCFS_STOP_IF_BUSY=1
 )";
 
 std::string mount_unit_text(const Description& d, const std::string& mountpoint) {
