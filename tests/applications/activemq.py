@@ -11,6 +11,7 @@ from hosts import Host, Settings
 from rig.host import Failure
 
 QUEUE = "/queue/numbers"
+PASSWORD = "secret"
 CHEAP_JVM = 'ACTIVEMQ_OPTS="-Xmx128M -XX:TieredStopAtLevel=1 -XX:+UseSerialGC"\n'
 
 
@@ -20,7 +21,7 @@ class Stomp(Connection):
 
     def __init__(self, host: Host) -> None:
         super().__init__(host)
-        self.send("CONNECT", {})
+        self.send("CONNECT", {"login": "app", "passcode": PASSWORD})
         self.read("CONNECTED")
 
     def send(self, command: str, headers: dict[str, str], body: str = "") -> None:
@@ -81,6 +82,6 @@ def failovers(settings: Settings) -> dict[str, float]:
         for host in site.hosts:
             with open(host / "usr/share/activemq/activemq-options", "a") as options:
                 options.write(CHEAP_JVM)
-            host.run(step(GUIDE, "activemq-service"))
+            host.run(f"PASSWORD={PASSWORD}\n" + step(GUIDE, "activemq-service"))
             await_server(service, site.a).close()
         return Pair(site, service, site.a).run(settings.rounds)
