@@ -218,8 +218,11 @@ Result<void> Reshaping::bring_in(const std::optional<Authority>& authority) {
   for (const Host& host : new_members())
     if (host.stage == Stage::kActive) hosts.push_back(host);
   std::ranges::stable_partition(hosts, [this](const Host& host) { return member_of(host); });
-  if (hosts.size() > joiners_.size())  // the members must accept the active hosts' certificates
-    ETCFS_CHECK(c_.run({}, Step::kSync, c_.reachable(c_.description().active())));
+  if (hosts.size() > joiners_.size()) {  // the members must accept the active hosts' certificates
+    std::vector<Host> members = hosts_with(c_.description().hosts, &Host::member);
+    std::erase_if(members, [](const Host& host) { return host.stage == Stage::kJoining; });
+    ETCFS_CHECK(c_.run({}, Step::kSync, c_.reachable(members)));
+  }
   for (const Host& host : hosts) {
     if (host.stage == Stage::kJoining && c_.options().write_directory.empty())
       ETCFS_CHECK(set_up_hosts(c_, {host}, issued_by(*authority, c_.options())));

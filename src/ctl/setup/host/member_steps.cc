@@ -98,14 +98,15 @@ Result<void> check_admitted(const StepContext& c, const Host& own) {
             meta::etcd::Credentials::load(
                 {.ca_file = kMemberCaFile, .cert_file = kMemberFile, .key_file = kMemberFile}));
   ETCFS_TRY(const std::vector<Member> members, c.etcd.examine_members());
-  for (const Member& member : members) {
-    if (!member.healthy || member.peer_url == c.description().peer_url(own)) continue;
-    ETCFS_TRY(const input::Endpoint peer, input::parse_endpoint(member.peer_url));
+  for (const Host& host : c.description().active()) {
+    const Member* const member = member_at(members, c.description().peer_url(host));
+    if (!member || !member->healthy || host.id == own.id) continue;
+    ETCFS_TRY(const input::Endpoint peer, input::parse_endpoint(member->peer_url));
     if (meta::etcd::http_get(peer, credentials.tls_files(), "/version", 5s).empty())
       return Err(Reason::kUnavailable,
                  fmt::format("the etcd member on {} does not accept this host yet; run 'etcfsctl "
                              "cluster maintain' there",
-                             member.name));
+                             host.name));
   }
   return {};
 }
