@@ -37,9 +37,9 @@ class EtcdCommands(unittest.TestCase):
                              ["--auto-compaction-retention=5m"] * compacts)
 
     def test_the_flag_of_the_corruption_check(self):
-        text = " ".join((REPO / "docs/runbooks/etcd.md").read_text().split())
-        new, old = re.search(r"`(--corrupt\S+)`, or before 3.6 with `(\S+)`", text).groups()
-        self.assert_accepted(f"{old if VERSION < (3, 6) else new}=1h")
+        row = {(3, 4): r"3\.4", (3, 5): r"3\.5"}.get(VERSION[:2], r"From 3\.6")
+        text = (REPO / "docs/runbooks/etcd.md").read_text()
+        self.assert_accepted(re.search(rf"^\| {row}[^|]*\| `(--\S+)`", text, re.M)[1])
 
     def test_the_restore_of_a_snapshot(self):
         directory = pathlib.Path(self.enterContext(tempfile.TemporaryDirectory()))
