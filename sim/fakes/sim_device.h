@@ -124,7 +124,7 @@ class SimDevice final : public block::Device {
   enum class Path { kWorking, kFailing, kQueueing };
   void set_path(Path path);
   // The next n requests of the kind fail, whatever the odds are.
-  void set_error(Reason error) { error_ = error; }  // of those and random failures: kIo or kMedia
+  void set_error(Reason error) { error_ = error; }  // of those and random failures
   void fail_reads(unsigned n) { fail_reads_ = n; }
   void fail_writes(unsigned n) { fail_writes_ = n; }
   void fail_flushes(unsigned n) { fail_flushes_ = n; }

@@ -1,4 +1,5 @@
 // A node serves or gives way, and an outage of the device is a pause.
+#include <climits>
 #include <sstream>
 
 #include "cluster/health/node_health.h"
@@ -367,6 +368,30 @@ TEST(Health, BadBlockFencesNobodyAndDelaysOnlyItsFirstRead) {
       rt::sleep_for(40s);
       EXPECT_FALSE(was_ever_fenced(a));
     });
+}
+
+TEST(Health, FullThinPoolGivesENOSPCAndKeepsTheDataUntilItHasGrown) {
+  for (const bool in_place : {false, true})
+    for (const bool flushes : {false, true})
+      with_two_nodes(
+          [flushes](Cluster& c, Mount& a, Mount& b) {
+            ASSERT_EQ(SyncedWrite(a, "f", std::string(3 * kMiB, 'o')).error(), 0);
+            const File file = a.open("f", O_RDWR);
+            a.device().set_error(Reason::kDeviceFull);
+            flushes ? a.device().fail_flushes(UINT_MAX) : a.device().fail_writes(UINT_MAX);
+            ASSERT_EQ(a.write(file, 0, std::string(4 * kMiB, 'n')), 0);
+            for (int n = 0; n < 20; ++n, rt::sleep_for(5s)) ASSERT_EQ(a.fsync(file), ENOSPC);
+            EXPECT_EQ(a.syncfs(), ENOSPC);
+            EXPECT_EQ(a.fsync(file), ENOSPC);
+            EXPECT_EQ(reported_trouble(c, "a"), "");
+            a.device().fail_flushes(0);
+            a.device().fail_writes(0);
+            EXPECT_EQ(a.fsync(file), 0);
+            EXPECT_FALSE(was_ever_fenced(a));
+            c.disk().power_cut();
+            EXPECT_TRUE(b.get("f") == std::string(4 * kMiB, 'n'));
+          },
+          in_place);
 }
 
 TEST(Health, WritesThatAFailedFlushHasLostAreWrittenAgain) {

@@ -3,7 +3,7 @@
 //
 // All offsets, lengths and buffer addresses are multiples of kBlockBytes. Methods block the calling
 // fiber; many may be under way at once, and they complete in any order. An error that neither
-// another path nor another attempt would avoid is kMedia.
+// another path nor another attempt would avoid is kMedia. A full thin pool is kDeviceFull.
 #pragma once
 
 #include <cstddef>

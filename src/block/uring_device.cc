@@ -36,8 +36,12 @@ constexpr unsigned kSubmitAt = 16;  // queued submissions that wait for the turn
 bool aligned(std::uint64_t n) { return n % kBlockBytes == 0; }
 bool aligned(const void* p) { return aligned(reinterpret_cast<std::uintptr_t>(p)); }
 
-// How Linux reports a medium error, a failed integrity check and a full thin pool.
-bool is_definite(int error) { return error == ENODATA || error == EILSEQ || error == ENOSPC; }
+// Linux reports a medium error as ENODATA, a failed integrity check as EILSEQ, and a full thin pool
+// as ENOSPC.
+Reason device_failure(int error) {
+  if (error == ENOSPC) return Reason::kDeviceFull;
+  return error == ENODATA || error == EILSEQ ? Reason::kMedia : Reason::kIo;
+}
 
 void observe(int opcode, Nanos took) {
   using metrics::Histogram;
@@ -104,6 +108,7 @@ struct UringDevice::Impl {
   // flush: generations; a caller needs one that starts after its call
   std::uint64_t syncs_started = 0, syncs_ended = 0;
   std::uint64_t sync_failed = 0;   // the last generation that failed
+  bool sync_found_full = false;    // that one
   std::uint64_t sync_refused = 0;  // the last one with a reservation conflict
   std::uint64_t failed_flushes = 0;
   rt::Condition sync_ended;
@@ -326,13 +331,14 @@ Result<void> UringDevice::Impl::run(std::span<Transfer> transfers, Time not_afte
                    field("error", "reservation conflict"));
     return opcode == IORING_OP_READV ? Reason::kMedia : Reason::kConflict;
   }
-  if (is_definite(request.error) || runtime.now() >= next_warning) {  // the others are repeated
+  const Reason failure = device_failure(request.error);
+  if (failure == Reason::kMedia || runtime.now() >= next_warning) {  // the others are repeated
     next_warning = runtime.now() + 1s;
     ETCFS_LOG_WARN("device request failed; see the kernel log",
                    field("offset", transfers.front().offset),
                    field("error", std::strerror(request.error)));
   }
-  return is_definite(request.error) ? Reason::kMedia : Reason::kIo;
+  return failure;
 }
 
 Result<void> UringDevice::Impl::transfer(int opcode, std::uint64_t offset,
@@ -431,10 +437,11 @@ Result<void> UringDevice::flush() {
     struct End {  // also when this fiber is unwound
       Impl& d;
       std::uint64_t mine;
-      bool ok = false;
+      bool ok = false, full = false;
       ~End() {
         d.syncs_ended = mine;
         if (!ok) d.sync_failed = mine;
+        if (!ok) d.sync_found_full = full;
         d.sync_ended.notify_all();
       }
     } end{d, mine};
@@ -442,10 +449,11 @@ Result<void> UringDevice::flush() {
     const bool refused = !result && result.error() == Reason::kConflict;
     if (refused) d.sync_refused = mine;
     end.ok = result.has_value() || refused;
+    end.full = !result && result.error() == Reason::kDeviceFull;
     return result;
   }
   // Somebody else's. A later one may have failed as well: that is no worse to report.
-  if (d.sync_failed >= needed) return Reason::kIo;
+  if (d.sync_failed >= needed) return d.sync_found_full ? Reason::kDeviceFull : Reason::kIo;
   if (d.sync_refused >= needed) return Reason::kConflict;
   return {};
 }

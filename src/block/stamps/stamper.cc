@@ -88,7 +88,8 @@ Result<void> Stamper::join(Time deadline) {
         recheck_ = true;
         return {};
       }
-      if (joined.error() == Reason::kIo) rt::sleep_for(kInterval / 4);
+      if (joined.error() == Reason::kIo || joined.error() == Reason::kDeviceFull)
+        rt::sleep_for(kInterval / 4);
     }
     wake_.wait_until(rt::now() + kJoinPollInterval, [this] { return recheck_; });
   }

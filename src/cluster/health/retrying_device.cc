@@ -62,7 +62,7 @@ Result<void> RetryingDevice::observe(Kind kind, const Attempt& attempt) {
   if (may_be_transient(result)) {
     failures.since = std::min(failing_since(kind), std::max(sent, failures.last_success));
     failures.last = rt::now();
-  } else if (result || result.error() == Reason::kMedia) {
+  } else if (result || result.error() == Reason::kMedia || result.error() == Reason::kDeviceFull) {
     failures.last_success = std::max(failures.last_success, sent);
     if (sent >= failures.since) failures.since = Time::max();
   }

@@ -1,8 +1,9 @@
 // RetryingDevice turns an outage of the device into a pause, and tells NodeHealth about it.
 //
 // A request that fails with kIo is repeated for up to `longest_request`. A write needs a valid
-// lease. A media error is returned at once, as kIo. A repeated flush does not restore what
-// the failed one has lost: failed_flushes() tells the caller to write that again.
+// lease. A media error is returned at once, as kIo, and so is kDeviceFull, unchanged. A repeated
+// flush does not restore what the failed one has lost: failed_flushes() tells the caller to write
+// that again.
 //
 // Many devices report a bad block as plain EIO. The device therefore counts as failing only while
 // no read, no write or no flush succeeds, and probe() tries each on another block.

@@ -153,6 +153,7 @@ bool BlockIo::write_request(std::span<const Write> adjacent, bool durable) {
         device_.write(first, buffers, {.not_after = host_.lease_end(), .durable = durable});
     if (written) return true;
     if (written.error() == Reason::kTooLate) continue;  // the request was not submitted
+    found_full_ = written.error() == Reason::kDeviceFull;
     ETCFS_LOG_WARN("device write failed", log::field("block", first),
                    log::field("blocks", end_block(adjacent.back()) - first),
                    log::field("reason", reason_name(written.error())));
@@ -162,6 +163,7 @@ bool BlockIo::write_request(std::span<const Write> adjacent, bool durable) {
 
 BlockIo::Flush BlockIo::flush(std::uint64_t failed_flushes_before) {
   if (const Result<void> flushed = device_.flush(); !flushed) {
+    found_full_ = flushed.error() == Reason::kDeviceFull;
     ETCFS_LOG_WARN("device flush failed; the affected writes will be repeated",
                    log::field("reason", reason_name(flushed.error())));
     return Flush::kFailed;

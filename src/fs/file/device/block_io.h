@@ -39,6 +39,8 @@ class BlockIo {
     return block::Space::ReadGuard(space_);
   }
   unsigned consecutive_failures() const { return consecutive_failures_; }  // of write()
+  // Why the last write or flush has failed: kDeviceFull or kIo.
+  Reason last_failure() const { return found_full_ ? Reason::kDeviceFull : Reason::kIo; }
   std::uint64_t failed_flushes() const { return device_.failed_flushes(); }
   const block::ExtentReader& reader() const { return device_.reader(); }
 
@@ -67,6 +69,7 @@ class BlockIo {
   LazyGroup& fibers_;
   unsigned consecutive_failures_ = 0, lost_flushes_ = 0;
   std::uint64_t counted_failures_ = 0;
+  bool found_full_ = false;
   std::map<const rt::Fiber*, Nanos> read_limits_;
 };
 

@@ -43,7 +43,8 @@ CommitBounds CommitBounds::of(const InodeState& inode, const WriteSet& set) {
   return {failed.has_value(), truncates, tail_failed, old_size, new_size, end};
 }
 
-Result<void> WriteSetCommitter::commit(const InodeRef& inode, WriteSet& set, Nanos min_times_age) {
+Result<void> WriteSetCommitter::commit(const InodeRef& inode, WriteSet& set, Nanos min_times_age,
+                                       Reason failure) {
   FileData& data = *inode->data;
   // Until finish(), the quota counts the committed blocks twice, and a truncate is incomplete.
   const block::Space::PendingFree pending(d_.space);
@@ -76,7 +77,7 @@ Result<void> WriteSetCommitter::commit(const InodeRef& inode, WriteSet& set, Nan
   const bool reports_error = bounds.failed && !set.write_again;
   if (bounds.failed) data.truncate.defer();
   if (reports_error) {
-    data.errors.record_device_error();
+    data.errors.record_device_error(failure);
     ETCFS_LOG_WARN("write-back of a file to the device failed; retrying",
                    log::field("ino", inode->ino.v),
                    log::field("failures", data.errors.consecutive()));
@@ -91,7 +92,7 @@ Result<void> WriteSetCommitter::commit(const InodeRef& inode, WriteSet& set, Nan
   if (!bounds.failed || !set.write_again)
     d_.uncommitted.add(*inode, set, cut, bounds.new_size, kind);
   d_.buffer.end_write_set(inode, set);
-  if (reports_error) return Reason::kIo;
+  if (reports_error) return failure;
   return incomplete ? Reason::kRetry : Result<void>();
 }
 

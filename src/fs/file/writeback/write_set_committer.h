@@ -41,8 +41,10 @@ class WriteSetCommitter {
   Result<void> wait_for_room() { return d_.uncommitted.wait_for_room(); }
 
   // Both destroy the set, which is the file's oldest. The caller holds the file's commit turn.
-  // Returns kIo after a device error, and kRetry if data or a truncate had to wait. May block.
-  Result<void> commit(const InodeRef& inode, WriteSet& set, Nanos min_times_age);
+  // Returns `failure` after a device error, and kRetry if data or a truncate had to wait. May
+  // block.
+  Result<void> commit(const InodeRef& inode, WriteSet& set, Nanos min_times_age,
+                      Reason failure = Reason::kIo);
   void abort(const InodeRef& inode, WriteSet& set);  // commits nothing
   void drop_withdrawn(const WriteSet& set);          // after its device requests have ended
 

@@ -200,7 +200,8 @@ void Writeback::commit(Job& job, bool data_only) {
   if (job.result) job.result = d_.stream.wait_room();
   if (set.withdrawn) return d_.committer.drop_withdrawn(set);
   if (!job.result) return d_.committer.abort(job.inode, set);
-  job.result = d_.committer.commit(job.inode, set, data_only ? d_.data_only_times_age : Nanos(0));
+  job.result = d_.committer.commit(job.inode, set, data_only ? d_.data_only_times_age : Nanos(0),
+                                   d_.io.last_failure());
 }
 
 Result<void> Writeback::run_limited(const InodeRef& inode, WriteSetLimit limit, bool data_only) {
@@ -268,7 +269,7 @@ Result<void> Writeback::flush(const InodeRef& inode, bool data_only) {
   }
   if (const auto error = data->errors.take()) return *error;
   // Another caller may have consumed the error of a round that this one waited for.
-  if (result && data->errors.total() != failed_before) return Reason::kIo;
+  if (result && data->errors.total() != failed_before) return data->errors.last();
   return result;
 }
 
@@ -310,7 +311,7 @@ void Writeback::wait_for_rounds_before(std::uint64_t round) {
 }
 
 Result<void> Writeback::health() const {
-  if (d_.io.consecutive_failures() >= kMaxConsecutiveFailures) return Reason::kIo;
+  if (d_.io.consecutive_failures() >= kMaxConsecutiveFailures) return d_.io.last_failure();
   if (space_failures_ >= kMaxConsecutiveFailures) return Reason::kNoSpace;
   return {};
 }

@@ -55,7 +55,7 @@ class Writeback {
   WriteSetLimit round_limit() const;  // a round takes no further file beyond it
   std::uint64_t next_round() const { return next_round_; }
   std::uint64_t rewrites() const { return rewrites_; }  // rounds whose data must be written again
-  Result<void> health() const;  // kIo or kNoSpace after several such failures in a row
+  Result<void> health() const;                          // the failure, after several in a row
   bool will_overwrite(block::DeviceRange range) const;  // in place, with buffered data
 
  private:

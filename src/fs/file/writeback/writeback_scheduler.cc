@@ -190,7 +190,8 @@ Result<void> WritebackScheduler::sync_all(std::optional<VolumeId> only) {
   }
   // The data of a failed round is dirty again, even if a later round of its file has succeeded.
   const Result<void> second = sync_files(dirty(/*failed=*/true));
-  const bool retried = first || first.error() == Reason::kIo || first.error() == Reason::kNoSpace;
+  const bool retried = first || first.error() == Reason::kIo || first.error() == Reason::kNoSpace ||
+                       first.error() == Reason::kDeviceFull;
   return retried ? second : first;
 }
 

@@ -51,14 +51,14 @@ class WritebackErrors {
  public:
   // Both keep the error for the next flush, and delay background writeback.
   void record(Reason reason, Nanos retry_delay) {
-    unreported_ = reason;
+    unreported_ = last_ = reason;
     ++consecutive_;
     ++total_;
     retry_at_ = rt::now() + retry_delay;
   }
-  void record_device_error() {
+  void record_device_error(Reason reason) {
     constexpr Nanos kBaseDelay = 100ms, kMaxDelay = 10s;
-    record(Reason::kIo, std::min(kBaseDelay * (1 << std::min(consecutive_ + 1, 7u)), kMaxDelay));
+    record(reason, std::min(kBaseDelay * (1 << std::min(consecutive_ + 1, 7u)), kMaxDelay));
   }
   void record_rewrite() { ++rewrites_; }  // data is dirty again, without an error
   void record_success() { consecutive_ = 0; }
@@ -68,10 +68,12 @@ class WritebackErrors {
   bool may_retry() const { return retry_at_ <= rt::now(); }
   std::uint32_t consecutive() const { return consecutive_; }
   std::uint64_t total() const { return total_; }
+  Reason last() const { return last_; }
   std::uint64_t rewrites() const { return rewrites_; }
 
  private:
   std::optional<Reason> unreported_;
+  Reason last_ = Reason::kIo;
   std::uint32_t consecutive_ = 0;
   std::uint64_t total_ = 0, rewrites_ = 0;
   Time retry_at_{};
