@@ -33,20 +33,35 @@ void SimBackend::store(Leaf& leaf) {
   used_pages_ += count;
 }
 
+void SimBackend::split_and_store(Place leaf) {
+  const Place end = std::next(leaf);
+  const auto versions = std::exchange(leaf->versions, {});
+  std::size_t left_bytes = Leaf{versions}.bytes();
+  for (auto next = versions.begin(); next != versions.end();) {
+    const auto keys_left = [&] { return static_cast<std::size_t>(versions.end() - next); };
+    const bool splits = keys_left() > 2 * kLeastLeafKeys && left_bytes >= kPageBytes;
+    std::size_t bytes = kLeafHeaderBytes;
+    for (; next != versions.end(); ++next) {
+      const bool filled = bytes + (*next)->bytes > kPageBytes / 10 * 9;
+      if (splits && leaf->versions.size() >= kLeastLeafKeys &&
+          (filled || keys_left() == kLeastLeafKeys + 1))
+        break;
+      bytes += (*next)->bytes;
+      leaf->versions.push_back(*next);
+    }
+    left_bytes -= bytes - kLeafHeaderBytes;
+    store(*leaf);
+    if (next != versions.end()) leaf = leaves_.emplace(end);
+  }
+}
+
 void SimBackend::store_appended() {
   if (appended_.empty()) return;
   if (leaves_.empty()) leaves_.emplace_back();
-  std::size_t bytes = leaves_.back().bytes();
-  for (auto& version : std::exchange(appended_, {})) {
-    if (leaves_.back().versions.size() >= kLeastLeafKeys &&
-        bytes + version->bytes > kPageBytes / 10 * 9) {
-      store(leaves_.back());
-      bytes = leaves_.emplace_back().bytes();
-    }
-    bytes += version->bytes;
-    leaves_.back().versions.push_back(std::move(version));
-  }
-  store(leaves_.back());
+  auto& versions = leaves_.back().versions;
+  versions.insert(versions.end(), appended_.begin(), appended_.end());
+  appended_.clear();
+  split_and_store(std::prev(leaves_.end()));
 }
 
 void SimBackend::compact_batch() {
@@ -55,25 +70,23 @@ void SimBackend::compact_batch() {
     cursor_ = leaves_.begin();
   }
   const auto obsolete = [this](const auto& version) { return version->obsolete_at <= compacted_; };
-  Leaf rest;  // too small for a leaf of its own
-  for (std::size_t seen = 0;
-       cursor_ != leaves_.end() && (seen < kCompactionBatch || !rest.versions.empty());) {
-    auto& versions = cursor_->versions;
-    seen += versions.size();
-    if (std::erase_if(versions, obsolete) == 0 && rest.versions.empty()) {
-      ++cursor_;
-      continue;
+  std::vector<Place> changed;
+  for (std::size_t seen = 0; cursor_ != leaves_.end() && seen < kCompactionBatch;) {
+    Place leaf = cursor_++;
+    seen += leaf->versions.size();
+    if (std::erase_if(leaf->versions, obsolete) == 0) continue;
+    const bool sparse = leaf->bytes() <= kPageBytes / 4 || leaf->versions.size() < kLeastLeafKeys;
+    if (leaf->versions.empty() || (sparse && leaf != leaves_.begin())) {
+      const Leaf rest = std::move(*leaf);
+      pending_.push_back(rest.pages);
+      leaves_.erase(leaf);
+      if (rest.versions.empty()) continue;
+      leaf = std::prev(cursor_);
+      leaf->versions.insert(leaf->versions.end(), rest.versions.begin(), rest.versions.end());
     }
-    versions.insert(versions.begin(), rest.versions.begin(), rest.versions.end());
-    rest = {};
-    if (cursor_->bytes() > kPageBytes / 4 || std::next(cursor_) == leaves_.end()) {
-      store(*cursor_++);
-      continue;
-    }
-    pending_.push_back(cursor_->pages);
-    rest = std::move(*cursor_);
-    cursor_ = leaves_.erase(cursor_);
+    if (changed.empty() || changed.back() != leaf) changed.push_back(leaf);
   }
+  for (const Place leaf : changed) split_and_store(leaf);
 }
 
 void SimBackend::commit() {

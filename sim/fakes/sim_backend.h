@@ -1,9 +1,10 @@
 // SimBackend models the size of etcd's bbolt file, without its contents.
 //
 // Versions are appended to leaves in the order of their revisions. A changed leaf is copied, needs
-// adjacent pages, and frees its old ones only at the next commit. A compaction proceeds in batches,
-// and merges only leaves that are less than a quarter full. The file shrinks only by
-// defragmentation, and both sizes change only with a commit.
+// adjacent pages, and frees its old ones only at the next commit. A leaf of up to four keys is
+// never split, however large. A compaction proceeds in batches. It merges a leaf that is left with
+// one key or a quarter of a page into its neighbour, and so copies that one too. The file shrinks
+// only by defragmentation, and both sizes change only with a commit.
 #pragma once
 
 #include <cstdint>
@@ -40,14 +41,16 @@ class SimBackend {
     Pages pages;
     std::size_t bytes() const;
   };
+  using Place = std::list<Leaf>::iterator;
   void compact_batch();
+  void split_and_store(Place leaf);
   void store_appended();
   void store(Leaf& leaf);
 
   std::map<std::string, std::shared_ptr<Version>> newest_;
   std::vector<std::shared_ptr<Version>> appended_;
   std::list<Leaf> leaves_;
-  std::list<Leaf>::iterator cursor_ = leaves_.end();
+  Place cursor_ = leaves_.end();
   std::int64_t requested_ = 0, compacted_ = 0;
   std::string free_ = std::string(kFixedPages, 'u');  // 'f' for each free page
   std::vector<Pages> pending_;

@@ -159,7 +159,7 @@ TEST(EtcdBudget, ACloneThatDoesNotFitIsRefusedBeforeItStarts) {
     using meta::ControlOperation;
     Mount& a = cluster.mount("a");
     const VolumeId volume = a.create_volume("v");
-    for (int n = 0; n < 25; ++n) {
+    for (int n = 0; n < 14; ++n) {
       ASSERT_EQ(a.create(fmt::format("v/{}", n)), 0);
       ASSERT_EQ(set_attribute(a, fmt::format("v/{}", n), 20'000), 0);
     }
@@ -173,7 +173,7 @@ TEST(EtcdBudget, ACloneThatDoesNotFitIsRefusedBeforeItStarts) {
                         .snapshot = made.snapshots.at(0).id})
           .error;
     };
-    for (int n = 0; n < 30; ++n) ASSERT_EQ(set_attribute(a, "v/0", 20'000) + a.syncfs(), 0);
+    for (int n = 0; n < 45; ++n) ASSERT_EQ(set_attribute(a, "v/0", 20'000) + a.syncfs(), 0);
     EXPECT_EQ(clone("first"), 0) << "only history is in its way";
     rt::sleep_for(2s);
     EXPECT_EQ(clone("second"), ENOSPC);
@@ -215,6 +215,51 @@ TEST(EtcdBudget, ACompactionDoesNotCopyAllRecordsAtOnce) {
       ASSERT_EQ(a.syncfs(), 0);
     }
     EXPECT_EQ(error, ENOSPC);
+  });
+}
+
+// Small deletions make a compaction copy the large records beside them.
+void churn_large_records(Cluster& cluster,
+                         const std::function<int(Mount&, const std::string&)>& make) {
+  Mount* node = &cluster.mount("a");
+  std::vector<std::string> names;
+  for (int round = 0, n = 0; round < 4; ++round) {
+    const std::size_t before = names.size();
+    int error = 0;
+    while (error == 0) error = make(*node, names.emplace_back(std::to_string(n++)));
+    EXPECT_EQ(error, ENOSPC);
+    EXPECT_GT(names.size(), before + 1) << "deleting has made room";
+    if (node->lookup(names.back()) != 0) names.pop_back();
+    if (round == 1) {  // a node that has written none of the records
+      ASSERT_EQ(node->unmount(), 0);
+      node = &cluster.mount("b");
+    }
+    for (std::size_t left = names.size() / 3; left > 0; --left) {
+      std::swap(names[random_below(names.size())], names.back());
+      ASSERT_EQ(node->unlink(names.back()), 0);
+      names.pop_back();
+    }
+    rt::sleep_for(20s);
+  }
+  EXPECT_LT(file_percent(cluster), 95U);
+}
+
+TEST(EtcdBudget, DeletingAmongLargeAttributesLeavesRoomForTheCompaction) {
+  for (const std::uint64_t mib : {10U, 12U, 24U, 32U})
+    scenario({.operation_limit = 60s, .etcd_quota = mib * kMiB}, [](Cluster& cluster) {
+      churn_large_records(cluster, [](Mount& node, const std::string& name) {
+        constexpr std::array<std::size_t, 5> kSizes{1500, 3000, 9000, 30'000, 60'000};
+        const int error = node.create(name);
+        return error != 0 ? error : set_attribute(node, name, kSizes[random_below(kSizes.size())]);
+      });
+    });
+}
+
+TEST(EtcdBudget, DeletingAmongLongSymbolicLinksLeavesRoomForTheCompaction) {
+  scenario({.operation_limit = 60s, .etcd_quota = 4 * kMiB}, [](Cluster& cluster) {
+    churn_large_records(cluster, [](Mount& node, const std::string& name) {
+      return node.symlink(std::string(4000, 't'), name);
+    });
   });
 }
 

@@ -8,6 +8,7 @@
 
 #include "base/log.h"
 #include "base/metrics.h"
+#include "cluster/large_records.h"
 #include "cluster/outage.h"
 #include "meta/budget/budget.h"
 #include "meta/schema/volume_keys.h"
@@ -120,6 +121,7 @@ struct EtcdCare::Impl {
   void note_cannot_compact();
   void log_room();
   bool my_turn() const;
+  std::size_t writers() const { return membership ? membership->members().size() : kToolWriters; }
   bool can_compact() const { return !options.external_compaction && !cannot_compact; }
   bool requested() const { return requested_in == size.cycles() && can_compact(); }
   void compact(const meta::Kv::Status& s);
@@ -152,6 +154,7 @@ struct EtcdCare::Impl {
   std::optional<std::uint64_t> requested_in;  // a cycle of `size`
   std::optional<std::uint32_t> ballast;       // pieces that stand
   bool reachable = true;                      // at the last look
+  LargeRecords large_records{kv, keys, budget};
   std::optional<rt::Group> group;
 };
 
@@ -193,6 +196,7 @@ void EtcdCare::Impl::poll() {
   if (used >= options.quota_bytes / 4 && !size.full() && !alarmed &&
       used < size.part(meta::kFullFill) && my_turn())
     lay_ballast();
+  large_records.survey(writers());
 }
 
 // Many versions of etcd tell their state to the role root alone. The revision is enough to compact.
@@ -275,7 +279,7 @@ void EtcdCare::Impl::note_size(const meta::Kv::Status& s, Time asked) {
        .alarm = alarmed,
        .external_compaction = membership && !can_compact(),
        .configured_quota_bytes = options.quota_bytes},
-      membership ? membership->members().size() : kToolWriters);
+      writers());
   grown += size.used_bytes() - std::min(size.used_bytes(), used);
   used = size.used_bytes();
   lowest = std::min(lowest, used);

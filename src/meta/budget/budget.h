@@ -42,6 +42,10 @@ class Budget {
   // Waits briefly, after which the caller asks again. It has been waiting `since` then.
   void wait_for_change(Time since);
 
+  // Values of over a quarter page that this process has sent.
+  void note_large_value(std::uint64_t bytes) { large_sent_bytes_ += bytes; }
+  std::uint64_t large_sent_bytes() const { return large_sent_bytes_; }
+
   // A transaction in flight.
   class Charge {
    public:
@@ -71,7 +75,7 @@ class Budget {
   Phase phase_ = Phase::kServing;
   DatabaseSize size_;
   bool unmeasurable_ = false, has_waited_ = false, has_turn_ = false;
-  std::uint64_t writers_ = 1, unmeasured_bytes_ = 0;
+  std::uint64_t writers_ = 1, unmeasured_bytes_ = 0, large_sent_bytes_ = 0;
   std::deque<Sent> sent_;
   Time next_trickle_{}, next_draw_{}, next_warning_{};
   rt::Condition changed_, demand_;

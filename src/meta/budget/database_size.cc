@@ -11,6 +11,8 @@ namespace {
 constexpr double kSmallFill = 0.25, kLargeFileFill = 0.90;
 // Small values still fit scattered pages, so those must not stop overwrites and mapped pages.
 constexpr double kStrandedFill = 0.87;
+// Nor must the room for copies, in a database that was filled without it.
+constexpr double kCopyRoomFill = 0.85;
 constexpr Nanos kShrinkingPause = 1s, kLongestSampleGap = 10s;
 // A creation holds its directory's lock in the kernel, so it must not wait for minutes.
 constexpr Nanos kExternalPatience = 3s;
@@ -31,7 +33,9 @@ void DatabaseSize::note(const SizeSample& sample) {
   const bool defragmented = sample.member == before.member && sample.file_bytes < before.file_bytes;
   const bool other_quota = sample.quota_bytes != before.quota_bytes;
   if (defragmented || other_quota) stranded_bytes_ = 0;
+  if (other_quota) copy_room_bytes_ = 0;
   note_stranded(before);
+  raise_copy_room();
   const std::uint64_t used = used_bytes();
   if (used < part(kFullFill) || other_quota) last_below_ceiling_ = sample.asked;
   if (other_quota || is_small()) {
@@ -41,6 +45,9 @@ void DatabaseSize::note(const SizeSample& sample) {
   }
   if (defragmented || other_quota || sample.alarm) assumed_live_bytes_ = initial_bytes_ = used;
   advance_cycle();
+  // A survey reads only live records, so their room counts before the cycle has ended.
+  if (const std::uint64_t room = std::min(copy_room_bytes_, copy_room_for(large_bytes_)); room > 0)
+    live_bytes_ = std::max(live_bytes_, large_bytes_ + room);
   for (std::uint64_t* bytes : {&live_bytes_, &assumed_live_bytes_, &initial_bytes_})
     *bytes = std::min(*bytes, used);
   if (live_bytes_ >= part(kFullFill)) full_of_records_ = true;
@@ -57,6 +64,21 @@ void DatabaseSize::note_stranded(const SizeSample& before) {
     stranded_bytes_ = std::max(stranded_bytes_, most - std::min(most, peak));
   }
   stranded_bytes_ = std::min({stranded_bytes_, file - std::min(file, used), 4 * used});
+}
+
+// A compaction copies each leaf that loses a version, and its neighbour, before it frees any. The
+// holes that this leaves are too small for many later copies, so one copy's room is not enough.
+std::uint64_t DatabaseSize::copy_room_for(std::uint64_t large_bytes) const {
+  return 2 * large_bytes - std::min(2 * large_bytes, last_.quota_bytes / 10);
+}
+
+// The room shrinks only with the database or after a cycle, because deleted records are copied too.
+void DatabaseSize::raise_copy_room() {
+  const std::uint64_t used = last_.used_bytes;
+  const auto most =
+      static_cast<std::uint64_t>(static_cast<double>(last_.quota_bytes) * kCopyRoomFill);
+  const std::uint64_t wanted = std::min(copy_room_for(large_bytes_), most - std::min(most, used));
+  copy_room_bytes_ = std::min(std::max(copy_room_bytes_, wanted), copy_room_for(used));
 }
 
 void DatabaseSize::restart_cycle() {
@@ -79,6 +101,7 @@ void DatabaseSize::advance_cycle() {
   if (last_.asked < *cycle_.end) return;
   const std::uint64_t kept = cycle_.least_bytes - std::min(cycle_.least_bytes, cycle_.rise_bytes);
   live_bytes_ = assumed_live_bytes_ = std::min(kept, cycle_.trough_bytes);
+  copy_room_bytes_ = std::min(copy_room_bytes_, copy_room_for(large_bytes_));
   ++cycles_;
   restart_cycle();
 }

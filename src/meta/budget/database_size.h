@@ -4,6 +4,7 @@
 // and the size has stopped falling, and subtracts what was written meanwhile. No member blocks.
 #pragma once
 
+#include <algorithm>
 #include <cstdint>
 #include <optional>
 
@@ -34,11 +35,17 @@ class DatabaseSize {
   std::optional<Revision> awaited() const;
   void note_compacted();
   void restart_cycle();
+  // The largest records that one batch of a compaction can copy have so many bytes together.
+  void note_large_records(std::uint64_t bytes) { large_bytes_ = bytes; }
+  // The room that copies of so many bytes need beyond what every limit leaves free.
+  std::uint64_t copy_room_for(std::uint64_t large_bytes) const;
 
   const SizeSample& last() const { return last_; }
   std::uint64_t part(double fill) const;  // of the quota
-  // Includes the free pages that etcd has failed to reuse.
-  std::uint64_t used_bytes() const { return last_.used_bytes + stranded_bytes_; }
+  // Includes the free pages that etcd has failed to reuse, or needs to copy large records.
+  std::uint64_t used_bytes() const {
+    return last_.used_bytes + std::max(stranded_bytes_, copy_room_bytes_);
+  }
   std::uint64_t live_bytes() const { return live_bytes_; }
   // The same, but assumes no history before the first cycle has ended.
   std::uint64_t assumed_live_bytes() const { return assumed_live_bytes_; }
@@ -60,12 +67,14 @@ class DatabaseSize {
   };
   bool is_small() const;
   void note_stranded(const SizeSample& before);
+  void raise_copy_room();
   void advance_cycle();
 
   SizeSample last_;
   Cycle cycle_;
   std::uint64_t cycles_ = 0;
   std::uint64_t stranded_bytes_ = 0, live_bytes_ = 0, assumed_live_bytes_ = 0, initial_bytes_ = 0;
+  std::uint64_t large_bytes_ = 0, copy_room_bytes_ = 0;
   bool full_of_records_ = false;
   Time last_below_ceiling_{};
 };

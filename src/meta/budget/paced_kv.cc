@@ -7,7 +7,7 @@ namespace {
 
 constexpr std::uint64_t kVersionBytes = 64;  // the revision, and the headers of etcd and bbolt
 constexpr std::uint64_t kTombstoneBytes = 256;
-constexpr std::uint64_t kLeastBatchBytes = 4 * kKiB;
+constexpr std::uint64_t kLeastBatchBytes = 4 * kKiB, kLargeValueBytes = kKiB;
 
 std::uint64_t branch_bytes(const std::vector<KvOp>& ops) {
   std::uint64_t bytes = 0;
@@ -42,6 +42,9 @@ TxnOutcome PacedKv::txn(const Txn& txn, Time deadline) {
   if (const Result<void> room = wait_for_room(txn, bytes, deadline); !room)
     return {.reason = room.error()};
   Budget::Charge charge(budget_, bytes);
+  for (const KvOp& op : txn.success)
+    if (const auto* put = std::get_if<PutOp>(&op); put && put->value.size() > kLargeValueBytes)
+      budget_.note_large_value(put->value.size());
   TxnOutcome outcome = ForwardingKv::txn(txn, rt::now() + patience);
   for (const OpReply& op : outcome.reply.ops)
     if (const auto* range = std::get_if<DeleteReply>(&op.v); range && range->deleted > 1)
