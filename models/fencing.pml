@@ -14,6 +14,11 @@
  * passes: REDIRECT                      never in place; the survivor waits for nothing
  * passes: IN_PLACE_AGENT QUEUEING       the host holds a request for any time before the target gets it
  * passes: REPLACED_KEY QUEUEING         no abort; the grace period starts when the key is seen to be gone
+ * passes: STATED_BOUND                  the dead node states its bound, or that it has none; its name may
+ *                                       join elsewhere; the survivor waits that long, or for a proof
+ * fails:  STATED_BOUND OWN_TIMER        the survivor waits for its own grace period instead
+ * fails:  STATED_BOUND JOIN_FORGETS     a join replaces the heartbeat without keeping the bound
+ * fails:  STATED_BOUND BOUND_WHEN_PAUSED  a host that can be paused states its device's bound
  * fails:  REPLACED_KEY QUEUEING FROM_FENCE  it starts when the epoch is raised
  * fails:  IN_PLACE_GRACE QUEUEING       the grace period alone does not cover a queue
  * fails:  IN_PLACE_GRACE TRUST_BOOT_ID  a clone raises the epoch before its original's deadline
@@ -33,6 +38,8 @@
 #define GRACE (REQUEST + 1)
 #endif
 #define WRITES 2
+#define OWN_GRACE 1          /* of the survivor, which knows nothing of the dead node's device */
+#define NO_BOUND 255
 
 /* Blocks 0, 1 and 2 are in the dead node's arena (0 is the file's at first), 3 in the survivor's. */
 byte device[4];
@@ -49,12 +56,21 @@ byte published;
 
 bool past_deadline, raised;
 byte since_fence;
+/* With STATED_BOUND. In etcd: the wait that the heartbeat and host/<node>/unproven state; 0: none. */
+bool started, pausable;
+byte heartbeat, unproven;
 
 inline submit(block, value) {
   atomic {
 #if defined(IN_PLACE_GRACE) && !defined(PAUSED)
     if
     :: past_deadline -> goto stopped
+    :: else
+    fi;
+#endif
+#ifdef STATED_BOUND
+    if
+    :: past_deadline && !pausable -> goto stopped
     :: else
     fi;
 #endif
@@ -72,6 +88,19 @@ inline submit(block, value) {
 
 active proctype Dead() {
   byte n;
+#ifdef STATED_BOUND
+  atomic {
+    if
+    :: heartbeat = GRACE
+#ifdef BOUND_WHEN_PAUSED
+    :: pausable = true; heartbeat = GRACE
+#else
+    :: pausable = true; heartbeat = NO_BOUND
+#endif
+    fi;
+    started = true
+  };
+#endif
 end:
   do
   :: n < WRITES ->
@@ -120,15 +149,33 @@ end:
        :: else
        fi }
   :: past_deadline = true
+#ifdef STATED_BOUND
+  :: atomic { raised && heartbeat != 0 ->     /* the name joins on another host */
+#ifndef JOIN_FORGETS
+       unproven = heartbeat;
+#endif
+       heartbeat = 0 }
+  :: atomic { raised -> cut = true; under_way = false; heartbeat = 0; unproven = 0 }  /* a proof */
+#endif
   od
 }
 
 active proctype Survivor() {
-  byte seen;
+  byte seen, bound;
+#ifdef STATED_BOUND
+  started;
+#endif
 #ifdef TRUST_BOOT_ID
   raised = true;
 #else
   atomic { past_deadline -> raised = true };
+#endif
+#ifdef STATED_BOUND
+#ifndef OWN_TIMER
+  bound = (heartbeat != 0 -> heartbeat : unproven);
+#endif
+end_wait:
+  cut || since_fence >= (bound != 0 -> bound : OWN_GRACE);
 #endif
 #ifdef REPLACED_KEY
   cut = true;

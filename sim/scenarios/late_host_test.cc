@@ -1,9 +1,11 @@
 // Hosts that may still write after their epoch: originals of clones, and hosts that queue requests.
 #include <list>
+#include <sstream>
 
 #include "cluster/fence_records.h"
 #include "cluster/health/retrying_device.h"
 #include "cluster/reservation_agent.h"
+#include "ctl/verb.h"
 #include "daemon/node.h"
 #include "meta/schema/features.h"
 #include "sim/fakes/sim_device.h"
@@ -33,6 +35,8 @@ class LateHost : public testing::Test {
     Nanos ttl = 3s;
     std::uint64_t device_bytes = 256 * kMiB;
     cluster::FenceAgent* agent = nullptr;
+    std::optional<meta::WriteBound> bound;  // of node a; then no node has chosen a grace period
+    bool chosen = false;                    // unless this is set
   };
 
   void play(const Setup& setup, const std::function<void()>& script) {
@@ -45,6 +49,8 @@ class LateHost : public testing::Test {
       config.membership.beat_interval = std::min<Nanos>(500ms, setup.ttl / 6);
       config.locks.in_place_grace = 30s;
       config.fence_agent = setup.agent;
+      if (setup.bound) config.membership.grace_chosen = setup.chosen;
+      if (setup.bound && config.name == "a") config.membership.write_bound = *setup.bound;
       if (!setup.reservations) return;
       config.fence_agent = &boots_.back().agent;
       config.membership.fence_agent = "pr";
@@ -87,6 +93,26 @@ class LateHost : public testing::Test {
     const Time begin = rt::now();
     EXPECT_EQ(node.get("f"), filled('2'));
     return (rt::now() - begin + 500ms) / 1s;
+  }
+  // Returns how long a read takes if `proof` runs ten minutes after it has begun.
+  static std::int64_t seconds_to_read(Mount& node, const std::function<void()>& proof) {
+    rt::Future<std::int64_t> seconds;
+    node.set_operation_limit(700s);
+    node.spawn([&] { seconds.set(seconds_to_read(node)); });
+    rt::sleep_for(600s);
+    proof();
+    return seconds.get();
+  }
+  void confirm_fence(bool earlier) {
+    const auto verbs = ctl::declared_verbs();
+    const ctl::Verb& fenced = *std::ranges::find(verbs, "fenced", &ctl::Verb::name);
+    EXPECT_TRUE(fenced.options.at(0).set("yes"));
+    EXPECT_TRUE(!earlier || fenced.options.at(1).set("yes"));
+    ctl::Common common{.fs_name = "sim"};
+    common.operands = {"a"};
+    std::ostringstream out;
+    EXPECT_EQ(fenced.run({cluster_->add_node("shell").kv(), cluster_->keys(), common, out, out}), 0)
+        << out.str();
   }
   bool a_holds_arenas(std::uint64_t last) {
     return !cluster::owned_arenas(boots_.back().mount.kv(), cluster_->keys(), "a", Epoch{1},
@@ -197,6 +223,76 @@ TEST_F(LateHost, ARebootProvesNothingAboutAnotherMachine) {
     boot("a", "other");
     rt::sleep_for(60s);
     EXPECT_TRUE(a_holds_arenas(1));
+  });
+}
+
+const meta::WriteBound kPausable{.unbounded = "a virtual machine"};
+
+TEST_F(LateHost, SurvivorsWaitForTheBoundOfTheDeadNode) {
+  for (const std::chrono::seconds limit : {10s, 180s})
+    for (const bool moves : {false, true})
+      play({.bound = meta::WriteBound{limit}}, [&] {
+        mark_and_crash();
+        if (moves) boot("a", "other");
+        Mount& b = boot("b");
+        EXPECT_EQ(seconds_to_read(b), limit / 1s);
+      });
+}
+
+TEST_F(LateHost, AQueuedWriteLandsBeforeTheFileIsTakenOver) {
+  play({.bound = meta::WriteBound{180s}}, [&] {
+    Mount &a = boot("a"), &b = boot("b");
+    const File file = mark(a);
+    a.device().set_path(SimDevice::Path::kQueueing);
+    a.device().set_options({.late_writes = 10'000, .late_max = 1s});
+    ASSERT_EQ(a.write(file, 0, filled('3')), 0);
+    a.spawn([&] { a.fsync(file); });
+    rt::sleep_for(100ms);
+    a.crash();
+    b.spawn([&] {
+      rt::sleep_for(170s);
+      a.device().set_path(SimDevice::Path::kWorking);
+    });
+    EXPECT_EQ(b.get("f"), filled('3'));
+  });
+}
+
+// The second is a node of release 0.4.
+TEST_F(LateHost, WithoutABoundOnlyAProofReleasesAFile) {
+  for (const meta::WriteBound& bound : {kPausable, meta::WriteBound{}})
+    for (const bool moves : {false, true})
+      play({.bound = bound}, [&] {
+        mark_and_crash();
+        if (moves) {
+          EXPECT_EQ(boot("a", "other").unmount(), 0);
+        }
+        const std::int64_t seconds = seconds_to_read(boot("b"), [&] { confirm_fence(moves); });
+        EXPECT_EQ(seconds / 5, 120) << seconds;
+        rt::sleep_for(200s);
+        EXPECT_EQ(host_records(), 0U);
+      });
+}
+
+TEST_F(LateHost, AChosenGracePeriodAppliesToOlderReleasesButNotToAPausableHost) {
+  play({.bound = meta::WriteBound{}, .chosen = true}, [&] {
+    mark_and_crash();
+    EXPECT_EQ(seconds_to_read(boot("b")), 30);
+  });
+  play({.bound = kPausable, .chosen = true}, [&] {
+    mark_and_crash();
+    EXPECT_EQ(seconds_to_read(boot("b"), [&] { confirm_fence(false); }), 600);
+  });
+}
+
+TEST_F(LateHost, AnAgentOrARebootReleasesTheFilesOfAPausableHost) {
+  SimFenceAgent agent([](const cluster::FenceTarget&) {}, {.latency_min = 1s, .latency_max = 1s});
+  play({.agent = &agent, .bound = kPausable}, [&] {
+    mark_and_crash();
+    EXPECT_LE(seconds_to_read(boot("b")), 5);
+  });
+  play({.bound = kPausable}, [&] {
+    mark_and_crash();
+    EXPECT_EQ(seconds_to_read(boot("a")), 30);
   });
 }
 

@@ -26,8 +26,8 @@ struct LockOptions {
   Nanos soft{0};
   std::size_t held_budget = 100'000;  // families; above it the least recently used are released
   std::int64_t load_limit = 512;      // passed to GrantLoader::reads()
-  // In-place writes may reach the device for this long after their epoch has ended: the lease
-  // margin plus the longest device request (docs/architecture/fencing.md).
+  // The lease margin plus the longest device request. Membership::writes_over_at() decides for
+  // which epochs it counts (docs/architecture/fencing.md).
   Nanos in_place_grace = 30'300ms;
   // The number of earlier processes of this epoch. If not 0, etcd may have records of this node
   // that this process did not write.

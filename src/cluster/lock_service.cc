@@ -58,6 +58,7 @@ void LockService::set_client(LockClient& client) {
   const std::size_t txn_ops = stream_.limits().txn_ops;
   const OnAcquired on_acquired = std::bind_front(&LockService::install, this);
   const auto writes_end = [this](const HolderId& id) {
+    membership_.explain_locked_files(id.node, id.epoch);
     return membership_.writes_over_at(id.node, id.epoch, options_.in_place_grace);
   };
 

@@ -23,6 +23,7 @@ meta::Beat Membership::Impl::own_beat() const {
       host.device_dev, host.device_ino, proven_from,
       /*ended=*/false, options.host,    std::chrono::ceil<std::chrono::milliseconds>(options.ttl),
       options.features};
+  beat.write_bound = write_bound;
   health.describe(beat);
   return beat;
 }
@@ -45,6 +46,8 @@ void Membership::Impl::start() {
   group->spawn([this] { observe_loop(); });
   group->spawn([this] { fence_loop(); });
   group->spawn([this] { lease_loop(); });
+  group->spawn([this] { examine_loop(); });
+  if (options.measure_bound) group->spawn([this] { measure_loop(); });
   // Best effort: without them others' dead records count as live, and wants stand without a lease.
   wake.wait_until(rt::now() + options.ttl,
                   [&] { return stopping || fenced || (loaded && lease != 0); });

@@ -35,6 +35,13 @@ struct MembershipOptions {
   Nanos ttl = std::chrono::seconds(3);
   Nanos beat_interval = std::chrono::milliseconds(500);
   Nanos longest_request = std::chrono::seconds(30);  // of the device
+  // Announced in each heartbeat. The result of `measure_bound`, which may block, replaces it.
+  meta::WriteBound write_bound{.limit = std::chrono::milliseconds(1)};
+  std::function<meta::WriteBound()> measure_bound;
+  // The operator has chosen the grace period. It is then the shortest wait, and also applies to
+  // nodes that state no bound.
+  bool grace_chosen = true;
+  std::string tool_options;  // with which etcfsctl reaches this filesystem, for the log
   HealthSensor *etcd = nullptr, *device = nullptr;   // may be null
   // Asked before another node is fenced; may block. An outage of the device that all share keeps
   // the others from giving beats: they are not to be blamed for it.
@@ -89,10 +96,14 @@ class Membership {
   bool healthy() const;  // NodeHealth::healthy()
   // False only when the epoch is certainly no longer the node's current one.
   bool is_current(const NodeName& node, Epoch epoch) const;
-  // From when on nothing that this epoch has sent can reach the device any more: Time{} where that
-  // is proven, else `grace` after this node learnt that the epoch was over; with reservations,
-  // after note_shut_out(). Time::max(): not known yet.
+  // Time{} if the writes of this epoch have provably ended, else `grace` after this node learnt
+  // that the epoch was over; with reservations, after note_shut_out(). Time::max(): not known yet.
+  Time grace_ends_at(const NodeName& node, Epoch epoch, Nanos grace) const;
+  // From when on nothing that this epoch has sent can reach the device any more. As above, but by
+  // the bound that the epoch has stated. After Time::max(), on_ended() tells of a change.
   Time writes_over_at(const NodeName& node, Epoch epoch, Nanos grace) const;
+  // Logs once what the files that this epoch was overwriting wait for.
+  void explain_locked_files(const NodeName& node, Epoch epoch);
   void note_shut_out(const NodeName& node, Epoch last);  // the device refuses epochs up to `last`
   void note_writes_ended(const NodeName& node, Epoch first, Epoch last);
   // Latest known epoch of every node whose beat stands.
@@ -100,7 +111,7 @@ class Membership {
   bool awaits_rejoin(Nanos within) const;  // of a fenced node that was last heard so recently
   // fn(node) runs on the runtime thread, must not block, whenever an epoch/ key was seen to rise.
   void on_epoch_raised(std::function<void(const NodeName&, Epoch)> fn);
-  // Writes of more epochs of that node are known to have ended. As above.
+  // More is known about the end of that node's writes. As above.
   void on_ended(std::function<void(const NodeName&)> fn);
   void on_fenced(std::function<void()> fn);  // our own epoch was raised by another
 

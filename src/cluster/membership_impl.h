@@ -2,6 +2,9 @@
 // membership_join.cc, membership_peers.cc (watching and fencing others) and membership_ended.cc.
 #pragma once
 
+#include <set>
+
+#include "cluster/fencing/unproven_epochs.h"
 #include "cluster/health/node_health.h"
 #include "cluster/margin.h"
 #include "cluster/membership.h"
@@ -24,6 +27,9 @@ struct Membership::Impl {
         raised;  // to which epoch, and when we learnt of it; ascending
     std::vector<std::pair<Epoch, Time>> shut_out;  // likewise, below which the device refuses them
     std::vector<std::pair<Epoch, Epoch>> ended;  // [first, second): their device writes have ended
+    Epoch examined_below;                        // `unproven` is complete below it
+    std::map<Epoch, UnprovenEpoch> unproven;
+    std::set<Epoch> explained;
   };
   // What stands in etcd under our own name before we join.
   struct Standing {
@@ -76,6 +82,11 @@ struct Membership::Impl {
   void note_raised(const NodeName& name, Epoch now);
   void note_ended(const NodeName& name, const meta::Beat& beat);
   void note_ended(const NodeName& name, Epoch from, Epoch to);
+  void notify_ended(const NodeName& name);
+  bool awaits_proof(const UnprovenEpoch& dead) const;
+  void measure_loop();  // fibers
+  void examine_loop();
+  Result<bool> examine();  // blocks; true if an epoch awaits a proof
 
   // membership_peers.cc
   void observe_loop();  // fibers
@@ -117,7 +128,8 @@ struct Membership::Impl {
   std::map<NodeName, Epoch> epochs, barred;
   std::map<NodeName, Time> fence_requests;  // when `etcfsctl fence` last asked for each peer
   std::map<NodeName, Past> pasts;
-  bool loaded = false;
+  bool loaded = false, examination_wanted = false;
+  meta::WriteBound write_bound = options.write_bound;
   meta::RecoveringWatch epoch_watch = watch("epoch", &Impl::epoch_changed);
   meta::RecoveringWatch beat_watch = watch("beat", &Impl::beat_changed);
   rt::Condition wake;  // stopping, fenced, loaded, a stale watch

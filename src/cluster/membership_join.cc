@@ -165,6 +165,8 @@ void Membership::Impl::record_previous_host(const Standing& s, meta::Txn& txn) c
   } else if (options.fence_agent == kReservationAgent) {  // this mount will remove that host's key
     txn.success.emplace_back(
         records.put_preempted({node, beat.epoch, beat.host, beat.machine_id, beat.boot_id}));
+  } else {
+    txn.success.emplace_back(put_unproven(keys, node, beat));
   }
 }
 

@@ -9,6 +9,7 @@
 #include "block/reservations/operations.h"
 #include "cluster/fence_records.h"
 #include "cluster/fencing/host_records.h"
+#include "cluster/fencing/unproven_epochs.h"
 #include "ctl/mkfs_etcd.h"
 #include "ctl/node_records.h"
 #include "ctl/output.h"
@@ -83,8 +84,8 @@ bool confirmed(const Context& context, const NodeName& node, const Standing& s, 
   const std::string host =
       s.beat && !s.beat->host.empty() ? escape_controls(s.beat->host) : "its last one";
   const std::string question = fmt::format(
-      "This frees the space of {}'{}' for other nodes. This is safe only if no host on which it "
-      "ran, {} {}, can write to\n"
+      "This frees the space and the files of {}'{}' for other nodes. This is safe only if no host "
+      "on which it ran, {} {}, can write to\n"
       "the device any more: it is off, has rebooted, or is detached from the device. Otherwise "
       "data is lost.\n"
       "Type the name of the node to continue: ",
@@ -163,6 +164,10 @@ int fenced(const Context& context, const NodeName& node, const FencedOptions& op
     const auto done = cluster::HostRecords(context.kv, context.keys).confirm_ended(node, last);
     if (!done) return context.fail_etcd(done.error());
   }
+  if (const auto done =
+          cluster::forget_unproven(context.kv, context.keys, node, last, context.deadline());
+      !done)
+    return context.fail_etcd(done.error());
   const std::uint64_t arenas = owned->size();
   json.begin_object().field("name", node).field("freed_arenas", arenas).end();
   if (!context.common.json)

@@ -3,13 +3,17 @@
 #include <spdlog/fmt/fmt.h>
 
 #include <algorithm>
+#include <set>
 
 #include "base/text.h"
+#include "cluster/fencing/unproven_epochs.h"
+#include "cluster/locks/family_view.h"
 #include "ctl/backup/backup_age.h"
 #include "ctl/commands.h"
 #include "ctl/output.h"
 #include "ctl/overview.h"
 #include "ctl/scrub/integrity.h"
+#include "meta/paged_range.h"
 #include "meta/schema/compatible_features.h"
 #include "meta/schema/features.h"
 #include "meta/schema/overwrite.h"
@@ -19,6 +23,40 @@ namespace etcfs::ctl {
 namespace {
 
 constexpr Nanos kStatusPollInterval = 1200ms;  // nodes beat twice a second
+
+using UnprovenEpochs = std::vector<cluster::UnprovenEpoch>;
+
+// The epochs without a bound that have in-place marks. Those files wait for a proof.
+Result<UnprovenEpochs> load_awaited_epochs(const Context& context) {
+  ETCFS_TRY(auto epochs, cluster::load_unproven(context.kv, context.keys, context.deadline()));
+  std::erase_if(epochs, [](const auto& dead) { return dead.beat.write_bound.exists(); });
+  std::set<std::pair<NodeName, Epoch>> marked;
+  auto pages =
+      meta::PagedRange::of_families(context.keys, "lock", {.limit = 1000, .keys_only = true});
+  while (!epochs.empty() && !pages.done()) {
+    ETCFS_TRY(const auto page, context.kv.range(pages.request(), {}, context.deadline()));
+    pages.advance(page);
+    for (const meta::KeyValue& record : page.kvs)
+      if (const auto key = context.keys.parse_lock(record.key);
+          key && key->serial == cluster::locks::kMarksSerial)
+        marked.emplace(key->node, key->epoch);
+  }
+  std::erase_if(epochs, [&](const auto& dead) {
+    return !marked.contains({dead.node, dead.beat.epoch});
+  });
+  return epochs;
+}
+
+std::string locked_files_text(const Common& common, const UnprovenEpochs& awaited) {
+  std::string text;
+  for (const cluster::UnprovenEpoch& dead : awaited)
+    text += fmt::format(
+        "{}: files that it was overwriting in place stay locked: {}\n"
+        "Once host {} is off or detached from the device: {}\n",
+        dead.node, escape_controls(dead.why_unbounded()), escape_controls(dead.beat.host),
+        common.command(dead.proving_verb()));
+  return text;
+}
 
 // Here and below, `etcd` is an error if the user may not read etcd's status.
 std::string etcd_line(const Context& context, const Result<meta::Kv::Status>& etcd) {
@@ -36,7 +74,7 @@ std::string etcd_line(const Context& context, const Result<meta::Kv::Status>& et
 
 std::string status_json(const Context& context, const Overview& o,
                         const Result<meta::Kv::Status>& etcd, const backup::BackupAge& backup,
-                        const Integrity& integrity) {
+                        const Integrity& integrity, const UnprovenEpochs& awaited) {
   Json json;
   json.begin_object()
       .field("fs", context.common.fs_name)
@@ -79,6 +117,15 @@ std::string status_json(const Context& context, const Overview& o,
     for (const std::string& alarm : etcd->alarms) json.item(alarm);
     json.end();
   }
+  json.end().begin_array("awaited_proofs");
+  for (const cluster::UnprovenEpoch& dead : awaited)
+    json.begin_object()
+        .field("node", dead.node)
+        .field("epoch", dead.beat.epoch.v)
+        .field("host", dead.beat.host)
+        .field("cause", dead.why_unbounded())
+        .field("command", context.common.command(dead.proving_verb()))
+        .end();
   json.end().begin_array("nodes");
   for (const NodeInfo& node : o.nodes)
     json.begin_object()
@@ -101,8 +148,10 @@ int status(const Context& context) {
   if (!backup) return context.fail_etcd(backup.error());
   const auto integrity = read_integrity(context);
   if (!integrity) return context.fail_etcd(integrity.error());
+  const auto awaited = load_awaited_epochs(context);
+  if (!awaited) return context.fail_etcd(awaited.error());
   if (context.common.json) {
-    context.out << status_json(context, *overview, etcd, *backup, *integrity);
+    context.out << status_json(context, *overview, etcd, *backup, *integrity, *awaited);
     return report_damage(context, *overview);
   }
   const Overview& o = *overview;
@@ -139,7 +188,8 @@ int status(const Context& context) {
           node.live && !node.live->fence_agent.empty()
               ? ", fences by " + escape_controls(node.live->fence_agent)
               : "");
-  context.out << quarantine_text(context.common, o.nodes);
+  context.out << quarantine_text(context.common, o.nodes)
+              << locked_files_text(context.common, *awaited);
   return report_damage(context, *overview);
 }
 

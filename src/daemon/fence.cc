@@ -63,8 +63,26 @@ Result<void> check_not_shut_out(const Config& config) {
                  input::option_text("--device", config.device) + input::connection_options(config));
 }
 
+void describe_write_bound(const Config& config, cluster::MembershipOptions& options) {
+  options.tool_options = input::connection_options(config);
+  options.grace_chosen = config.given.contains("longest-request");
+  if (options.grace_chosen) {
+    options.write_bound = {std::chrono::ceil<std::chrono::milliseconds>(config.longest_request)};
+    return;
+  }
+  options.write_bound = {.unbounded = "the node had not yet read its timeouts"};
+  options.measure_bound = [device = config.device] {
+    return rt::offload(
+        [directory = block::sysfs_directory(device)] { return block::write_bound_of(directory); });
+  };
+}
+
+// Any volume may be switched to in-place overwrites later, so the filesystem's mode does not
+// matter.
 void warn_about_io_timeouts(const Config& config, const meta::Super& super) {
-  if (super.overwrite != meta::Overwrite::kInPlace ||
+  const bool by_timer =
+      config.given.contains("longest-request") || config.fence_agent == cluster::kReservationAgent;
+  if (!by_timer ||
       !cluster::needs_bounded_requests(config.fence_agent, super.incompatible_features))
     return;
   const block::Topology topology = block::topology_of(block::sysfs_directory(config.device));

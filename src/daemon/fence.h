@@ -7,6 +7,7 @@
 #include "block/reservation.h"
 #include "block/uring_device.h"
 #include "cluster/fence_agent.h"
+#include "cluster/membership.h"
 #include "daemon/config.h"
 #include "meta/kv.h"
 #include "meta/schema/records.h"
@@ -33,7 +34,9 @@ Result<FenceChoice> fence_agent(const Config& config, meta::Kv& kv, block::Uring
 
 // Fails if a reservation shuts out a node that does not register. Blocks.
 Result<void> check_not_shut_out(const Config& config);
-// Logs the kernel's settings that break the assumption behind in-place overwrites.
+// States how long this node's writes can take: as long as the operator says, or else the host.
+void describe_write_bound(const Config& config, cluster::MembershipOptions& options);
+// Logs the kernel's settings that exceed a `longest-request` on which in-place overwrites rely.
 void warn_about_io_timeouts(const Config& config, const meta::Super& super);
 
 }  // namespace etcfs::daemon

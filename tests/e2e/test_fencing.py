@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
 """A node is killed while it has locks and space: the others get both back, and wait where they must."""
 
+import concurrent.futures
 import contextlib
 import json
 import os
@@ -115,6 +116,42 @@ class InPlace(Fencing):
         self.assertGreater(second, TTL_S - 1 + 5)
         self.assertLess(second, TTL_S + 5 + SLACK_S)
         self.bed.remount("a")
+
+
+class InPlaceWithoutABound(Fencing):
+    """A loop device has no timeouts, on any host."""
+    mkfs_args = ("--overwrite", "in-place")
+
+    def awaited_proofs(self):
+        return json.loads(self.bed.ctl("status", "--json").stdout)["awaited_proofs"]
+
+    def overwrite_and_kill_a(self, name):
+        write_synced(self.a / name, b"x" * 100_000)
+        write_synced(self.a / name, b"y" * 100_000, flags=0)
+        self.bed.kill("a")
+
+    @testbed.etcfs_only
+    def test_the_log_and_status_name_the_command_that_releases_the_file(self):
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            self.overwrite_and_kill_a("confirmed")
+            read = pool.submit((self.b / "confirmed").read_bytes)
+            try:
+                self.bed.wait_for_log("b", "etcfsctl fenced node-a --etcd")
+                self.assertEqual(["node-a"], [proof["node"] for proof in self.awaited_proofs()])
+                self.assertRegex(self.bed.ctl("status").stdout,
+                                 r"node-a: files .* stay locked: .*\nOnce host .*: etcfsctl fenced node-a ")
+                self.assertFalse(read.done())
+            finally:
+                self.bed.ctl("fenced", "node-a", "--yes")
+            self.assertEqual(b"y" * 100_000, read.result())
+        self.assertEqual([], self.awaited_proofs())
+        self.bed.remount("a")
+
+    @testbed.etcfs_only
+    def test_a_mount_on_the_same_host_releases_the_file(self):
+        self.overwrite_and_kill_a("remounted")
+        self.bed.remount("a")
+        self.assertEqual(b"y" * 100_000, (self.b / "remounted").read_bytes())
 
 
 if __name__ == "__main__":

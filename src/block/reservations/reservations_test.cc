@@ -211,6 +211,12 @@ class DeviceTopology : public testing::Test {
     return io_timeout_warnings(of(device), limit, root_);
   }
 
+  // In seconds, or else why there is none.
+  std::string bound(const std::string& device) {
+    const meta::WriteBound found = write_bound_of(root_ / device, root_);
+    return found.exists() ? std::to_string(found.limit / 1s) : found.unbounded;
+  }
+
  private:
   std::filesystem::path root_;
 };
@@ -243,6 +249,51 @@ TEST_F(DeviceTopology, LuksIsAsWholeAsItsDevice) {
   EXPECT_EQ(of("dm-0").paths.size(), 1U);
   EXPECT_EQ(of("dm-1").part, "a partition");
   EXPECT_NE(of("dm-2").part, "");
+}
+
+TEST_F(DeviceTopology, TheBoundAddsTheDelaysOfAllPaths) {
+  put("session1/sda/device/timeout", "20");
+  put("session1/iscsi_session/session1/recovery_tmo", "5");
+  put("sdb/sdb1/partition", "1");
+  put("dm-0/dm/uuid", "mpath-36001");
+  put("dm-1/dm/uuid", "LVM-striped");
+  put("dm-2/dm/uuid", "CRYPT-LUKS2-0123-shared");
+  for (const char* upper : {"dm-0", "dm-1"})
+    for (const char* lower : {"session1/sda", "sdb"}) stack(upper, lower);
+  stack("dm-2", "dm-0");
+  put("nvme0n1/queue/io_timeout", "10000");
+  put("nvme0n1/device/nvme0/ctrl_loss_tmo", "600");
+  EXPECT_EQ((Texts{bound("session1/sda"), bound("sdb/sdb1"), bound("dm-0"), bound("dm-1"),
+                   bound("dm-2"), bound("nvme0n1")}),
+            (Texts{"125", "180", "305", "180", "305", "660"}));
+}
+
+TEST_F(DeviceTopology, OneLayerWithoutALimitLeavesNoBound) {
+  put("loop0/loop/backing_file", "/image");
+  put("dm-0/dm/uuid", "LVM-spanned");
+  stack("dm-0", "sdb");
+  stack("dm-0", "loop0");
+  stack("md0", "sdb");
+  put("session1/sda/device/scsi_disk/0:0:0:0/max_retries", "-1");
+  EXPECT_EQ(bound("dm-0"), "loop0 has no known timeouts");
+  EXPECT_EQ(bound("md0"), "md0 has no known timeouts");
+  EXPECT_EQ(bound("session1/sda"),
+            "sda can hold a request without limit (timeout and max_retries)");
+}
+
+TEST_F(DeviceTopology, AVirtualMachineHasNoBound) {
+  const std::string paused = "the host is a virtual machine, which can be paused";
+  put("proc/cpuinfo", "processor : 0\nflags : fpu hypervisor");
+  EXPECT_EQ(bound("sdb"), paused);
+  put("proc/cpuinfo", "processor : 0\nflags : fpu vmx");
+  EXPECT_EQ(bound("sdb"), "180");
+  put("sys/class/dmi/id/sys_vendor", "Amazon EC2");
+  put("sys/class/dmi/id/product_name", "c7g.large");
+  EXPECT_EQ(bound("sdb"), paused);
+  put("sys/class/dmi/id/product_name", "c7g.metal");
+  EXPECT_EQ(bound("sdb"), "180");
+  put("sys/class/dmi/id/sys_vendor", "QEMU");
+  EXPECT_EQ(bound("sdb"), paused);
 }
 
 TEST_F(DeviceTopology, TimeoutsCountRetriesAndReconnects) {

@@ -11,6 +11,7 @@
 #include <filesystem>
 #include <fstream>
 #include <memory>
+#include <optional>
 
 #include "block/reservations/multipathd.h"
 #include "block/uring_files.h"
@@ -53,23 +54,31 @@ std::vector<Path> entries(const Path& directory) {
   return found;
 }
 
+// Multipath is the only request-based target of device-mapper, so only its maps have "mq".
+bool is_multipath(const Path& directory) {
+  return present(directory / "dm") &&
+         (present(directory / "mq") || text_of(directory / "dm/uuid").starts_with("mpath-"));
+}
+
+std::optional<DiskPath> as_disk(const Path& directory) {
+  const std::string name = directory.filename(), state = text_of(directory / "device/state");
+  if (present(directory / "device/scsi_disk"))
+    return DiskPath{name, directory, Protocol::kScsi, state == "running"};
+  // With native multipath, the namespace has no state and the kernel picks a controller.
+  if (name.starts_with("nvme"))
+    return DiskPath{name, directory, Protocol::kNvme, state.empty() || state == "live"};
+  return std::nullopt;
+}
+
 void collect(const Path& directory, Topology& topology) {
   if (directory.empty()) return;
   if (present(directory / "partition")) {
     if (topology.part.empty()) topology.part = "a partition";
     return collect(directory.parent_path(), topology);
   }
-  const std::string name = directory.filename(), state = text_of(directory / "device/state");
-  if (present(directory / "device/scsi_disk"))
-    return topology.paths.push_back({name, directory, Protocol::kScsi, state == "running"});
-  // With native multipath, the namespace has no state and the kernel picks a controller.
-  if (name.starts_with("nvme"))
-    return topology.paths.push_back(
-        {name, directory, Protocol::kNvme, state.empty() || state == "live"});
+  if (const auto disk = as_disk(directory)) return topology.paths.push_back(*disk);
   const std::vector<Path> lower = entries(directory / "slaves");
-  // Multipath is the only request-based target of device-mapper, so only its maps have "mq".
-  if (present(directory / "dm") &&
-      (present(directory / "mq") || text_of(directory / "dm/uuid").starts_with("mpath-"))) {
+  if (is_multipath(directory)) {
     topology.multipath_maps.push_back(text_of(directory / "dm/name"));
   } else if (!lower.empty() && topology.part.empty() &&
              !text_of(directory / "dm/uuid").starts_with("CRYPT-LUKS")) {  // it fills its device
@@ -139,6 +148,77 @@ std::int64_t retry_seconds(const DiskPath& path, const Path& sysfs) {
   return retries < 0 ? -1 : number_of(directory / "device/timeout", 30) * (1 + retries);
 }
 
+// A setting that lets the kernel hold a request.
+struct Delay {
+  std::string device, cause;
+  std::int64_t seconds = 0;  // negative: without limit
+  std::string text() const {
+    return fmt::format("{} can hold a request {} ({})", device,
+                       seconds < 0 ? "without limit" : fmt::format("for {} s", seconds), cause);
+  }
+};
+
+std::vector<Delay> delays_of(const DiskPath& path, const Path& sysfs) {
+  std::vector<Delay> delays{{path.name, "timeout and max_retries", retry_seconds(path, sysfs)}};
+  for (const Path& file : reconnect_settings(path))
+    delays.push_back({path.name, file.filename(), number_of(file, 0)});
+  return delays;
+}
+
+Delay queueing_delay(const std::string& map) {
+  const std::int64_t seconds = queues_without_path(map) ? queueing_seconds(map, ask_multipathd) : 0;
+  return {map, seconds < 0 ? "queue_if_no_path" : "no_path_retry and polling_interval", seconds};
+}
+
+// Logical volumes, encryption and partitions pass each request on, once.
+bool passes_requests_on(const Path& directory) {
+  const std::string uuid = text_of(directory / "dm/uuid");
+  return uuid.starts_with("LVM-") || uuid.starts_with("CRYPT-") || uuid.starts_with("part");
+}
+
+// A request can meet all delays of a path in turn, and then those of the map's other paths.
+Result<std::int64_t> longest_seconds(const Path& directory, const Path& sysfs) {
+  if (present(directory / "partition")) return longest_seconds(directory.parent_path(), sysfs);
+  std::vector<Delay> delays;
+  std::int64_t total = 0;
+  if (const auto disk = as_disk(directory)) {
+    delays = delays_of(*disk, sysfs);
+  } else {
+    const std::vector<Path> lower = entries(directory / "slaves");
+    const bool multipath = is_multipath(directory);
+    if (lower.empty() || !(multipath || passes_requests_on(directory)))
+      return invalid(directory.filename().string() + " has no known timeouts");
+    if (multipath) delays.push_back(queueing_delay(text_of(directory / "dm/name")));
+    for (const Path& device : lower) {
+      ETCFS_TRY(const std::int64_t seconds, longest_seconds(resolved(device), sysfs));
+      total = multipath ? total + seconds : std::max(total, seconds);
+    }
+  }
+  for (const Delay& delay : delays) {
+    if (delay.seconds < 0) return invalid(delay.text());
+    total += delay.seconds;
+  }
+  return total;
+}
+
+bool has_hypervisor_flag(const Path& cpuinfo) {
+  std::ifstream file(cpuinfo);
+  for (std::string line; std::getline(file, line);)
+    if (line.starts_with("flags")) return (line + ' ').find(" hypervisor ") != std::string::npos;
+  return false;
+}
+
+// Only x86 has that flag, and a hypervisor can hide it.
+bool has_virtual_hardware(const Path& sysfs) {
+  const std::string model = text_of(sysfs / "class/dmi/id/sys_vendor") + ' ' +
+                            text_of(sysfs / "class/dmi/id/product_name");
+  if (model.starts_with("Amazon EC2")) return model.find("metal") == std::string::npos;
+  for (const char* word : {"QEMU", "KVM", "VMware", "Virtual", "Xen", "OpenStack", "Parallels"})
+    if (model.find(word) != std::string::npos) return true;
+  return !entries(sysfs / "bus/virtio/devices").empty() || present(sysfs / "hypervisor/type") ||
+         present(sysfs / "firmware/devicetree/base/hypervisor");
+}
+
 }  // namespace
 
 std::string sysfs_directory(const std::string& device) {
@@ -161,23 +241,23 @@ Topology topology_of(const std::string& directory) {
 std::vector<std::string> io_timeout_warnings(const Topology& topology, Nanos limit,
                                              const std::string& sysfs) {
   std::vector<std::string> warnings;
-  const auto check = [&](const std::string& name, std::int64_t seconds, const std::string& cause) {
-    if (seconds >= 0 && seconds <= limit / 1s) return;
-    warnings.push_back(fmt::format("{} can hold a request {} ({})", name,
-                                   seconds < 0 ? "without limit" : fmt::format("for {} s", seconds),
-                                   cause));
+  const auto check = [&](const Delay& delay) {
+    if (delay.seconds < 0 || delay.seconds > limit / 1s) warnings.push_back(delay.text());
   };
-  for (const DiskPath& path : topology.paths) {
-    check(path.name, retry_seconds(path, sysfs), "timeout and max_retries");
-    for (const Path& file : reconnect_settings(path))
-      check(path.name, number_of(file, 0), file.filename());
-  }
-  for (const std::string& map : topology.multipath_maps) {
-    if (!queues_without_path(map)) continue;
-    const std::int64_t seconds = queueing_seconds(map, ask_multipathd);
-    check(map, seconds, seconds < 0 ? "queue_if_no_path" : "no_path_retry and polling_interval");
-  }
+  for (const DiskPath& path : topology.paths) std::ranges::for_each(delays_of(path, sysfs), check);
+  for (const std::string& map : topology.multipath_maps) check(queueing_delay(map));
   return warnings;
+}
+
+// A virtual machine's timers stand still while its requests wait in the hypervisor.
+meta::WriteBound write_bound_of(const std::string& directory, const std::string& root) {
+  const Path sysfs = Path(root) / "sys";
+  if (has_hypervisor_flag(Path(root) / "proc/cpuinfo") || has_virtual_hardware(sysfs))
+    return {.unbounded = "the host is a virtual machine, which can be paused"};
+  if (directory.empty()) return {.unbounded = "the device is not a block device in sysfs"};
+  const Result<std::int64_t> seconds = longest_seconds(directory, sysfs);
+  if (!seconds) return {.unbounded = seconds.message()};
+  return {.limit = std::chrono::seconds(std::max<std::int64_t>(*seconds, 1))};
 }
 
 }  // namespace etcfs::block

@@ -6,6 +6,7 @@
 
 #include "base/units.h"
 #include "block/reservations/commands.h"
+#include "meta/schema/records.h"
 
 namespace etcfs::block {
 
@@ -30,5 +31,9 @@ Topology topology_of(const std::string& directory);
 // One sentence for each setting that lets the kernel hold a request for longer than `limit`.
 std::vector<std::string> io_timeout_warnings(const Topology& topology, Nanos limit,
                                              const std::string& sysfs = "/sys");
+
+// How long a write of this host can take to reach the device with this directory in sysfs. Waits
+// for multipathd, so it belongs on a worker thread. `root` contains proc and sys.
+meta::WriteBound write_bound_of(const std::string& directory, const std::string& root = "/");
 
 }  // namespace etcfs::block

@@ -53,7 +53,7 @@ void EarlierEpochs::work() {
   verify();
   const std::vector<Reboot> reboots = records_.reboots;  // update() may run meanwhile
   for (const Reboot& reboot : reboots) {
-    if (rt::now() < membership_.writes_over_at(reboot.node, reboot.last, grace_)) continue;
+    if (rt::now() < membership_.grace_ends_at(reboot.node, reboot.last, grace_)) continue;
     if (!release(reboot)) continue;
     std::erase_if(records_.reboots, [&](const Reboot& other) {
       return other.node == reboot.node && other.last == reboot.last;

@@ -8,6 +8,7 @@
 
 #include <algorithm>
 #include <array>
+#include <fstream>
 #include <sstream>
 #include <system_error>
 
@@ -144,20 +145,52 @@ Check check_identity(const Context& context, const std::string& path) {
   return {"identity", kOk, "the device belongs to this filesystem"};
 }
 
-Check check_timeouts(const Common& common, const Overview& overview, const std::string& path) {
-  std::string agent = common.setting("fence-agent");
+// How long the survivors would wait for the writes of this host, by its settings or its heartbeat.
+std::optional<Nanos> timer_of_this_host(const Common& common, const Overview& overview) {
+  if (const auto set = input::parse_duration(common.setting("longest-request"))) return *set;
+  std::string boot_id;
+  std::getline(std::ifstream("/proc/sys/kernel/random/boot_id"), boot_id);
   for (const NodeInfo& node : overview.nodes)
-    if (node.live) agent = node.live->fence_agent;  // all nodes use reservations, or none does
+    if (node.live && node.beat && node.beat->boot_id == boot_id && node.beat->write_bound.exists())
+      return node.beat->write_bound.limit;
+  return std::nullopt;
+}
+
+Check check_timeouts(const Common& common, const Overview& overview, const std::string& path) {
+  std::optional<std::string> mounted;  // one node's agent fences for all
+  for (const NodeInfo& node : overview.nodes)
+    if (node.live && mounted.value_or("").empty()) mounted = node.live->fence_agent;
+  const std::string agent = mounted.value_or(common.setting("fence-agent"));
   if (!cluster::needs_bounded_requests(agent, overview.super.incompatible_features))
     return {"io-timeouts", kOk, "reservations keep out late writes"};
-  const Nanos limit = input::parse_duration(common.setting("longest-request")).value_or(30s);
-  const auto warnings =
-      block::io_timeout_warnings(block::topology_of(block::sysfs_directory(path)), limit);
-  if (warnings.empty()) return {"io-timeouts", kOk, "none exceeds longest-request"};
-  return {"io-timeouts", kWarning, fmt::format("{}", fmt::join(warnings, "; ")),
-          agent == cluster::kReservationAgent
-              ? "Run '" + common.command("upgrade") + "' once all nodes run this release."
-              : "Lower these timeouts, raise longest-request on all nodes, or use fence-agent=pr."};
+  const bool reserves = agent == cluster::kReservationAgent;
+  const std::string directory = block::sysfs_directory(path);
+  const meta::WriteBound bound = block::write_bound_of(directory);
+  const auto states_no_bound = [](const NodeInfo& node) {
+    return node.live && node.beat && !node.beat->write_bound.stated();
+  };
+  // Nodes of release 0.4 and older wait for their own `longest-request`, whatever others publish.
+  const bool older = reserves || std::ranges::any_of(overview.nodes, states_no_bound);
+  const std::optional<Nanos> timer =
+      older ? input::parse_duration(common.setting("longest-request")).value_or(30s)
+            : timer_of_this_host(common, overview);
+  if (timer) {
+    auto warnings = block::io_timeout_warnings(block::topology_of(directory), *timer);
+    if (older && warnings.empty() && !bound.exists()) warnings.push_back(bound.unbounded);
+    if (warnings.empty())
+      return {"io-timeouts", kOk, fmt::format("none exceeds the wait of {} s", *timer / 1s)};
+    return {"io-timeouts", kWarning, fmt::format("{}", fmt::join(warnings, "; ")),
+            older
+                ? "Older releases wait only for longest-request. Run '" +
+                      common.command("upgrade") + "' once all nodes run this release."
+                : "Lower these timeouts, remove or raise longest-request, or use fence-agent=pr."};
+  }
+  if (bound.exists())
+    return {"io-timeouts", kOk,
+            fmt::format("in-place files wait {} s after this host's death", bound.limit / 1s)};
+  return verdict("io-timeouts", !agent.empty() && agent != "none", kWarning,
+                 "in-place files wait for a proof after this host's death: " + bound.unbounded,
+                 "For a failover without 'etcfsctl fenced', use a fence agent.");
 }
 
 void check_before_mkfs(const Context& context, const std::string& device, Checks& checks) {

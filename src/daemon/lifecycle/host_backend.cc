@@ -151,6 +151,7 @@ void HostBackend::describe_host(NodeConfig& node) {
   node.host.device_ino = device_->node_ino();
   node.host.device_lock_taken = true;
   node.membership.host = host_name();
+  describe_write_bound(config_, node.membership);
   if (!config_.peer_channel) return;
   peer::TlsOptions tls{.address = config_.peer_address, .ports = config_.peer_ports};
   const auto known = [endpoints = config_.endpoints, path = config_.members_file] {

@@ -170,8 +170,10 @@ std::vector<OptionSpec> membership_options() {
       {"fence-timeout", duration(&Config::fence_timeout),
        "Time limit for one run of the fence agent"},
       {"longest-request", duration(&Config::longest_request),
-       "Time limit for a device request: a node that waits longer lets itself be fenced. Without a "
-       "fence agent, files that a dead node overwrote in place stay locked for this long"},
+       "Time limit for a device request: a node that waits longer lets itself be fenced. If you "
+       "set "
+       "it, files that this node overwrote in place stay locked only for this long after its "
+       "death"},
       {"peer-channel", on_off(&Config::peer_channel),
        "Connect directly to other nodes, which speeds up shared work (the default)"},
       {"peer-address", ip_address(&Config::peer_address),

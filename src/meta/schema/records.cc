@@ -177,25 +177,30 @@ std::string encode(const Beat& v) {
   m.set_features(v.features);
   m.set_trouble(v.trouble);
   m.set_writes_untested(v.writes_untested);
+  m.set_write_bound_ms(static_cast<std::uint64_t>(v.write_bound.limit.count()));
+  m.set_unbounded(v.write_bound.unbounded);
   return serialize(m);
 }
 Result<Beat> decode_beat(std::string_view bytes) {
+  constexpr std::uint64_t kMostBoundMs = std::uint64_t{1} << 40;  // a deadline must not overflow
   pb::Beat m;
   if (!parse(m, bytes)) return Reason::kCorrupt;
   if (m.proven_from() > m.epoch()) return Reason::kCorrupt;
   const Epoch epoch{m.epoch()};
-  return Beat{epoch,
-              m.boot_id(),
-              m.machine_id(),
-              m.device_dev(),
-              m.device_ino(),
-              m.proven_from() ? Epoch{m.proven_from()} : epoch,
-              m.ended(),
-              m.host(),
-              std::chrono::milliseconds(std::min<std::uint64_t>(m.ttl_ms(), kMostTtlMs)),
-              m.features(),
-              m.trouble(),
-              m.writes_untested()};
+  return Beat{
+      epoch,
+      m.boot_id(),
+      m.machine_id(),
+      m.device_dev(),
+      m.device_ino(),
+      m.proven_from() ? Epoch{m.proven_from()} : epoch,
+      m.ended(),
+      m.host(),
+      std::chrono::milliseconds(std::min<std::uint64_t>(m.ttl_ms(), kMostTtlMs)),
+      m.features(),
+      m.trouble(),
+      m.writes_untested(),
+      {std::chrono::milliseconds(std::min(m.write_bound_ms(), kMostBoundMs)), m.unbounded()}};
 }
 
 std::string encode(const Live& v) {

@@ -63,6 +63,13 @@ struct Super {
   }
 };
 
+// How long a device write can stay on its way. Release 0.4 states neither a limit nor a cause.
+struct WriteBound {
+  std::chrono::milliseconds limit{0};  // 0: there is none
+  std::string unbounded;               // why not
+  bool exists() const { return limit.count() > 0; }
+  bool stated() const { return exists() || !unbounded.empty(); }
+};
 struct Beat {
   Epoch epoch;
   std::string boot_id, machine_id;
@@ -75,6 +82,7 @@ struct Beat {
   std::uint64_t features = 0;        // supported by this mount; see features.h
   std::string trouble;               // why the node is unhealthy; empty: it is healthy
   bool writes_untested = false;      // it would not notice that the device fails writes
+  WriteBound write_bound;
 };
 struct Live {
   Epoch epoch;

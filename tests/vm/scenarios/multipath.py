@@ -46,15 +46,17 @@ def doctor(cluster):
     def held(text):
         return re.findall(r"mpatha can hold a request (.*?) \(", text)
 
-    def verdict():
-        output = a.attempt(cluster.ctl(f"doctor --device {cluster.disk.path}"))[1]
+    def verdict(config=""):
+        output = a.attempt(cluster.ctl(f"doctor --device {cluster.disk.path} {config}"))[1]
         return re.search(r"^\w+ +io-timeouts .*", output, re.M)[0]
 
     cluster.mkfs("--overwrite in-place")
+    expect("the host is a virtual machine" in verdict(), True, "doctor without longest-request")
+    a.put("/run/timer.toml", b'longest-request = "30s"\n')
     for setting, wanted in (("fail", []), ("12", []), ("queue", ["without limit"]), ("60", ["for 61 s"])):
         cluster.disk.set_no_path_retry(a, setting)
-        expect(held(verdict()), wanted, f"doctor with no_path_retry {setting}")
-    cluster.mount(a, agent="none")
+        expect(held(verdict("--config /run/timer.toml")), wanted, f"doctor with no_path_retry {setting}")
+    cluster.mount(a, agent="none,longest-request=30s")
     cluster.unmount(a)
     cluster.mount(a)
     expect(verdict().split()[0], "ok", "doctor with reservations")
