@@ -394,6 +394,25 @@ TEST(Health, FullThinPoolGivesENOSPCAndKeepsTheDataUntilItHasGrown) {
           in_place);
 }
 
+TEST(Health, AnotherNodeWaitsForDataThatAFullThinPoolHasRefused) {
+  with_two_nodes([](Cluster&, Mount& a, Mount& b) {
+    const File file = a.open("f", O_RDWR | O_CREAT), other = a.open("f", O_RDWR);
+    a.device().set_error(Reason::kDeviceFull);
+    a.device().fail_writes(UINT_MAX);
+    ASSERT_EQ(a.write(file, 0, "data"), 0);
+    ASSERT_EQ(a.fsync(file), ENOSPC);
+    a.spawn([&] {
+      rt::sleep_for(100s);
+      a.device().fail_writes(0);
+    });
+    EXPECT_EQ(b.stat("f").size, 4U);
+    EXPECT_EQ(b.get("f"), "data");
+    EXPECT_EQ(a.fsync(file), 0);
+    EXPECT_EQ(a.try_close(other), 0);
+    EXPECT_FALSE(was_ever_fenced(a));
+  });
+}
+
 TEST(Health, WritesThatAFailedFlushHasLostAreWrittenAgain) {
   for (const bool in_place : {false, true})
     with_two_nodes(

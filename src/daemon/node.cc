@@ -342,7 +342,7 @@ struct Node::Impl {
   Result<void> start_stamper() {
     using Mount = block::Stamper::Mount;
     const auto writes_ended = [this](const NodeName& node, Epoch epoch) {
-      return membership->writes_over_at(node, epoch, 1s) == Time{};
+      return membership->grace_ends_at(node, epoch, 1s) == Time{};
     };
     stamper.emplace(block::Stamper::Deps{
         .kv = kv,

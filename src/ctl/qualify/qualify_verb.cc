@@ -44,8 +44,8 @@ Check check_for_in_place(const Common& common, const std::string& path) {
   return doctor::verdict(
       "io-timeouts", causes.empty(), Level::kWarning,
       causes.empty() ? "none exceeds longest-request" : fmt::format("{}", fmt::join(causes, "; ")),
-      "For in-place overwrites without fence-agent=pr, lower these timeouts or raise "
-      "longest-request.");
+      "Without fence-agent=pr, a dead node's in-place files wait for these timeouts. Set no "
+      "shorter longest-request.");
 }
 
 Result<Outcome> qualify_disk(const Context& context, const QualifyOptions& options, Checks checks) {

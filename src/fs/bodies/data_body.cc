@@ -88,7 +88,7 @@ Result<std::optional<StepNo>> DataBody::finish_truncate(const InodeRef& file, st
   d_.runner.quota().await_announcements(changed.frees);
   if (size == 0 ? !d_.runner.is_sync_mount() : !d_.runner.is_synchronous(file->ino))
     return std::optional<StepNo>();
-  if (!d_.io.flush(file)) return d_.lease.failure(Reason::kIo);
+  if (const auto flushed = d_.io.flush(file); !flushed) return d_.lease.failure(flushed.error());
   return std::optional(d_.stream.last_appended());
 }
 

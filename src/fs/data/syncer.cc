@@ -17,10 +17,11 @@ Result<void> Syncer::fsync(Ino ino, Handle handle, bool data_only) {
   if (target && target->is_regular()) {
     Pin pin(d_.cache, target);
     if (auto r = d_.io.flush(target, data_only); !r) {
-      d_.opens.note_failed_writeback(ino);
+      d_.opens.note_failed_writeback(ino, r.error());
       if (d_.stream.fenced()) return Reason::kFenced;
       ETCFS_CHECK(d_.lease.wait());
-      (void)d_.opens.take_write_error(handle);
+      // An earlier loss must not hide behind an error that ends when the pool has grown.
+      if (r.error() != Reason::kDeviceFull) (void)d_.opens.take_write_error(handle);
       return r;
     }
   }
@@ -55,7 +56,7 @@ Result<void> Syncer::sync_files(const std::vector<Ino>& files) {
     if (!file || !file->is_regular()) continue;
     const Pin pin(d_.cache, file);
     if (const Result<void> flushed = d_.io.flush(file, /*data_only=*/true); !flushed) {
-      d_.opens.note_failed_writeback(file->ino);
+      d_.opens.note_failed_writeback(file->ino, flushed.error());
       return d_.lease.failure(flushed.error());
     }
   }

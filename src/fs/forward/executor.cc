@@ -138,7 +138,7 @@ Result<void> Executor::flush(const InodeRef& pinned) {
   const auto flushed = std::make_shared<Result<void>>();
   const auto writeback = [&d = d_, pinned, flushed, withdraw] {
     *flushed = d.io.flush(pinned);
-    if (!*flushed && !withdraw()) d.opens.note_failed_writeback(pinned->ino);
+    if (!*flushed && !withdraw()) d.opens.note_failed_writeback(pinned->ino, flushed->error());
   };
   if (!await_task(d_.lifecycle, writeback, kDevicePatience, withdraw)) return Reason::kTimeout;
   return *flushed;

@@ -37,10 +37,10 @@ Result<void> InheritedReceipts::complete() {
     restored.emplace_back(file, &stored);
   }
   for (const auto& [file, stored] : restored) {
-    if (d_.io.flush(file))
+    if (const Result<void> flushed = d_.io.flush(file))
       advance(*stored, meta::Receipt::State::kComplete);
     else
-      d_.opens.note_failed_writeback(file->ino);
+      d_.opens.note_failed_writeback(file->ino, flushed.error());
   }
   return restored.empty() ? Result<void>{} : d_.stream.sync();
 }

@@ -8,6 +8,8 @@
 namespace etcfs::fs {
 namespace {
 
+constexpr Nanos kFullPoolPause = 2s;
+
 void remove_withheld(const LockRelease& release, LeavingFiles& files) {
   if (release.withheld.none()) return;
   for (auto* list : {&files.released, &files.downgraded})
@@ -32,10 +34,13 @@ std::vector<Ino> FileRevoker::finish(FamilyState& fam, const LockRelease& releas
   // A flush that its caller has stopped waiting for has no pin, and may be repeating a failed
   // write.
   const auto writing = [](const InodeRef& file) { return FileIo::is_in_writeback(*file); };
-  do {
-    write_back(fam, release, files);
+  for (bool again = true; again;) {
+    // A full thin pool takes the data once it has grown, so the lock stays until then.
+    const bool awaits_pool = write_back_finds_full(fam, release, files) && !d_.stream.fenced() &&
+                             !d_.lifecycle.closed() && d_.lifecycle.sleep_for(kFullPoolPause);
     remove_withheld(release, files);
-  } while (std::ranges::any_of(dirty_files(files), writing));
+    again = awaits_pool || std::ranges::any_of(dirty_files(files), writing);
+  }
   return drop_unwritten(files);
 }
 
@@ -61,19 +66,30 @@ std::vector<InodeRef> FileRevoker::dirty_files(const LeavingFiles& files) const 
 
 void FileRevoker::write_back(const FamilyState& fam, const LockRelease& release,
                              LeavingFiles files) {
+  write_back_finds_full(fam, release, std::move(files));
+}
+
+bool FileRevoker::write_back_finds_full(const FamilyState& fam, const LockRelease& release,
+                                        LeavingFiles files) {
   const std::vector<InodeRef> dirty = dirty_files(files);
-  if (dirty.empty()) return;
-  const auto writeback = [this, dirty] {
+  if (dirty.empty()) return false;
+  const auto full = std::make_shared<bool>();
+  const auto writeback = [this, dirty, full] {
     // One device flush covers all files. The calls for single files then collect their errors.
     (void)d_.io.flush_many(dirty);
-    for (const InodeRef& inode : dirty)
-      if (!d_.io.flush(inode)) d_.opens.note_failed_writeback(inode->ino);
+    for (const InodeRef& inode : dirty) {
+      const Result<void> flushed = d_.io.flush(inode);
+      if (flushed) continue;
+      *full = *full || flushed.error() == Reason::kDeviceFull;
+      d_.opens.note_failed_writeback(inode->ino, flushed.error());
+    }
   };
   await_task(d_.lifecycle, writeback, kDevicePatience, [&] {
     note_stall(fam);
     remove_withheld(release, files);
     return dirty_files(files).empty();
   });
+  return *full;
 }
 
 // Data that the last writeback could not store is reported as lost. Writing it without the lock

@@ -37,6 +37,9 @@ class FileRevoker final : public DirtyFiles {
 
  private:
   std::vector<InodeRef> dirty_files(const LeavingFiles& files) const;
+  // write_back(); returns whether the thin pool below the device has refused data.
+  bool write_back_finds_full(const FamilyState& fam, const LockRelease& release,
+                             LeavingFiles files);
   std::vector<Ino> drop_unwritten(const LeavingFiles& files);
 
   const Deps d_;

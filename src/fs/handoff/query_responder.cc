@@ -36,8 +36,9 @@ bool QueryResponder::store(const InodeRef& file) {
   const std::uint64_t withdrawals = d_.io.withdrawals();
   const auto stored = std::make_shared<bool>();
   const auto writeback = [this, file, stored] {
-    *stored = d_.io.flush(file).has_value();
-    if (!*stored) d_.opens.note_failed_writeback(file->ino);
+    const Result<void> flushed = d_.io.flush(file);
+    *stored = flushed.has_value();
+    if (!flushed) d_.opens.note_failed_writeback(file->ino, flushed.error());
   };
   const auto unhealthy = [this] { return !d_.lease.healthy(); };
   if (!await_task(d_.lifecycle, writeback, kDevicePatience, unhealthy)) return false;

@@ -158,7 +158,8 @@ void OpenFileTable::note_write_error(Ino ino) {
     if (file.ino == ino) journal(handle, file);
 }
 
-void OpenFileTable::note_failed_writeback(Ino ino) {
+void OpenFileTable::note_failed_writeback(Ino ino, Reason cause) {
+  if (cause == Reason::kDeviceFull) return;
   if (!d_.stream || !d_.stream->fenced()) note_write_error(ino);
 }
 

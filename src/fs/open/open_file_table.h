@@ -170,7 +170,8 @@ class OpenFileTable {
   // Each handle that is open now reports the failure once.
   void note_write_error(Ino ino);
   // A write error, unless the node is fenced: the rejoin then repeats the data or reports its loss.
-  void note_failed_writeback(Ino ino);
+  // Nor is a full thin pool: the data stays dirty, and each fsync fails until it is stored.
+  void note_failed_writeback(Ino ino, Reason cause);
   // The same for lost data. Later handles report it too, until one handle has.
   void note_loss(Ino ino);
   // Handles that are opened from now on report an error, until one of them has.

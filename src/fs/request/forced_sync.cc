@@ -4,10 +4,10 @@ namespace etcfs::fs {
 
 void ForcedSync::commit(const InodeRef& pinned_file) {
   if (!covers(pinned_file->ino)) return;
-  if (d_.io.flush(pinned_file))
+  if (const Result<void> flushed = d_.io.flush(pinned_file))
     (void)d_.stream.sync();
   else
-    d_.opens.note_failed_writeback(pinned_file->ino);
+    d_.opens.note_failed_writeback(pinned_file->ino, flushed.error());
 }
 
 void ForcedSync::commit_all() {

@@ -367,11 +367,11 @@ void VolumeService::annotate(const meta::ControlRequest& request, meta::ControlR
         "the metadata limit is above etcd's quota of {} MiB, so this volume can fill etcd",
         quota / kMiB);
   if (request.overwrite == meta::Overwrite::kInPlace && lacks_fence_agent())
-    reply.message += std::string(reply.message.empty() ? "" : "; ") +
-                     "no node has a fence agent, so a file that a dead node was overwriting stays "
-                     "locked for the "
-                     "grace period, and is safe only if the device's timeouts fit within it: run "
-                     "etcfsctl doctor";
+    reply.message +=
+        std::string(reply.message.empty() ? "" : "; ") +
+        "no node has a fence agent, so a file that a dead node was overwriting stays "
+        "locked until its device's timeouts have passed, or until etcfsctl fenced: run "
+        "etcfsctl doctor";
   DirectoryPaths paths(d_.runner);
   for (meta::VolumeInfo& volume : reply.volumes) {
     volume.overwrite = volume.record.overwrite.value_or(d_.super.overwrite);

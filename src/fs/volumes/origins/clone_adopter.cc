@@ -73,7 +73,7 @@ Result<bool> CloneAdopter::note_members() {
     if (!node || !beat) continue;
     if (d_.membership.is_current(*node, beat->epoch))
       members_.emplace_back(*node, beat->epoch);
-    else if (rt::now() < d_.membership.writes_over_at(*node, beat->epoch, kRejoinPatience))
+    else if (rt::now() < d_.membership.grace_ends_at(*node, beat->epoch, kRejoinPatience))
       return false;
   }
   return true;
