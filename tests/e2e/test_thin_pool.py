@@ -4,6 +4,9 @@
 import errno
 import os
 import pathlib
+import subprocess
+import sys
+import threading
 
 import testbed
 
@@ -56,6 +59,23 @@ class FullPool(testbed.Case):
                 self.eventually(0, lambda: testbed.run(["sync", disk.name], check=False).returncode)
             self.assertTrue(data == (self.b / mode / "disk").read_bytes())
         self.assertEqual([1, 1], [node["epoch"] for node in self.bed.status()["nodes"]])
+
+    @testbed.etcfs_only
+    def test_mapped_pages_beyond_the_buffer_wait_for_the_pool(self):
+        self.bed.mount("c", "--dirty-bytes", "1M")
+        self.addCleanup(self.bed.umount, "c")
+        data = os.urandom(6 * MIB)
+        with open(self.bed.mountpoint("c") / "mapped", "w+b", buffering=0) as file:
+            file.truncate(len(data))
+            filler = self.fill_pool()
+            growth = threading.Timer(2, filler.unlink)
+            growth.start()
+            store = "import mmap, sys; mmap.mmap(int(sys.argv[1]), 0).write(sys.stdin.buffer.read())"
+            subprocess.run([sys.executable, "-c", store, str(file.fileno())], input=data, pass_fds=[file.fileno()],
+                           check=True)
+            growth.join()
+            self.eventually(0, lambda: testbed.run(["sync", file.name], check=False).returncode)
+        self.assertTrue(data == (self.b / "mapped").read_bytes())
 
 
 if __name__ == "__main__":

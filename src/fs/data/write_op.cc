@@ -3,6 +3,11 @@
 #include "fs/permissions/permissions.h"
 
 namespace etcfs::fs {
+namespace {
+
+constexpr Nanos kMappedPagePause = 200ms;
+
+}  // namespace
 
 Result<std::size_t> WriteOp::write(const Caller& caller, Ino ino, Handle handle,
                                    std::uint64_t offset, std::span<const std::byte> data,
@@ -53,6 +58,11 @@ Result<std::size_t> WriteOp::write_here(const Caller& caller, Ino ino, Handle ha
     if (!written) {
       if (!w.mapped && d_.runner.may_find_space(ino, written.error(), attempt)) continue;
       if (!w.mapped && d_.kernel.frees_holes_for(ino, written.error(), attempt)) continue;
+      // The kernel sends a mapped page only once.
+      if (w.mapped && written.error() == Reason::kDeviceFull && d_.lease.valid()) {
+        rt::sleep_for(kMappedPagePause);
+        continue;
+      }
       return w.mapped ? request.lose(file, written.error()) : d_.lease.failure(written.error());
     }
     d_.reply_cache.record(caller, ino, handle, w.data.size());
