@@ -4,10 +4,13 @@
  * Shows: the lock's holder goes on, and A repeats a write that the lock covers, only if B has had no conflicting
  * lock since the fence. A never overwrites B's data, and never publishes a file whose write was discarded.
  * A stored proof survives compatible locks. No write is discarded and no process stopped without a cause, and
- * no process keeps a lock after its write was discarded.
+ * no process keeps a lock after its write was discarded. No removal that depends on a discarded write takes
+ * effect, and an unrelated one always does. An old descriptor does not overwrite what B wrote during the fence.
  * Abstraction: one contested lock file, one write and one later change of a name. The lock is shared or
  * exclusive. It is in A's memory, with or without a witness, or in the key, or was released just before the
  * fence. The writer is the holder, its descendant or a bystander, and has a second lock that nobody wants.
+ * The writer's script removes its input, before the fence or after the rejoin; so does an unrelated service. The
+ * writer may exit before its lookup. The serving process may be replaced, and a process has an old descriptor.
  * B may run release 0.3, which stores no placeholder, and may die once. etcd may compact at any time.
  *
  * passes: 1
@@ -24,6 +27,12 @@
  * fails:  ALL_OR_NOTHING  a lock without proof covers every change
  * fails:  NO_VERSION      A repeats the write without checking the file
  * fails:  NAMES_GO_ON     A repeats a name that follows a discarded write
+ * fails:  NO_LOOKAHEAD    A repeats the removal before it has examined the buffered write
+ * fails:  ONLY_WRITER     A bars the writer and not its service
+ * fails:  NO_SESSION      a writer that exits before its lookup has no service
+ * fails:  BAR_ALL         A bars every service
+ * fails:  NO_JOURNAL      the next serving process forgets the bar
+ * fails:  OLD_DESCRIPTOR  an old descriptor goes on writing
  * fails:  KEEP_WRITER     a writer whose data is discarded keeps its other lock
  * fails:  SERVE_FIRST     A serves before it has stopped the holder
  * fails:  NO_BARRIER      a rename ignores the discarded write
@@ -41,6 +50,7 @@ mtype x = none, holder = none;   /* of the lock file: X, and the advisory lock u
 bool b_had_lock;                 /* a conflicting one */
 bool b_old, b_died;
 bool killed, writer_killed, serving, discarded;
+bool barred, others_barred, outdated, b_wrote_in_fence;
 
 #define IN_MEMORY (x == b && !in_key && !put_pending)
 #if defined(NO_ERASE)
@@ -128,16 +138,30 @@ end:
     :: else ->
        discarded = true;
        assert(b_wrote || (!proven && (UNDER_LOCK || !identified)))
-    fi
+    fi;
+    b_wrote_in_fence = b_wrote;
+#ifndef OLD_DESCRIPTOR
+    outdated = b_wrote;
+#endif
   };
-#ifdef NAMES_GO_ON
+#if defined(NAMES_GO_ON)
   named = true;
+#elif defined(NO_LOOKAHEAD)
+  named = proven || !COVERED;
 #else
   named = !discarded;
 #endif
   assert(!(named && discarded));
 #ifdef SERVE_FIRST
   serving = true;
+#endif
+#if defined(NO_SESSION)
+  barred = discarded && identified;
+#elif !defined(ONLY_WRITER)
+  barred = discarded;
+#endif
+#ifdef BAR_ALL
+  others_barred = discarded;
 #endif
   killed = !proven && !released;
 #ifndef KEEP_WRITER
@@ -161,6 +185,19 @@ end:
   atomic { serving -> assert(writer_killed == discarded) }
 }
 
+proctype Programs() {
+end:
+  serving;
+#ifdef NO_JOURNAL
+  if :: barred = false :: skip fi;
+#endif
+  atomic {
+    assert(barred == discarded);  /* the script's removal fails */
+    assert(!others_barred);
+    assert(outdated == b_wrote_in_fence)
+  }
+}
+
 inline choose(flag) { if :: flag = true :: skip fi }
 
 init {
@@ -173,6 +210,6 @@ init {
     had_proof = witness || entry;
     if :: writer = itself :: writer = descendant :: writer = bystander fi;
     choose(shared); choose(identified); choose(after_lock); choose(b_old);
-    run A(); run B(); run Holder(); run Writer()
+    run A(); run B(); run Holder(); run Writer(); run Programs()
   }
 }

@@ -707,7 +707,8 @@ add_directed(FULL_CHUNK_MUTATIONS, "scenario_test FullChunks")
 RECLAIM, REJOIN, VERSIONS = (f"src/fs/rejoin/{name}.cc" for name in ("lock_reclaimer", "rejoin", "inode_versions"))
 PROOFS, OPEN_FILES = "src/fs/advisory/local_mode.cc", "src/fs/open/open_file_table.cc"
 COVERAGE, STOPPER = (f"src/fs/rejoin/{name}.cc" for name in ("lock_coverage", "holder_stopper"))
-PROCESSES = "src/fs/durability/processes.cc"
+PROCESSES, DEPENDENTS = (f"src/fs/durability/{name}.cc" for name in ("processes", "dependents"))
+PLAN, AUTHORSHIP = (f"src/fs/rejoin/{name}.cc" for name in ("discard_plan", "authorship"))
 REJOIN_MUTATIONS = [
     ("rejoin: a witness leaves no placeholder", PROOFS, "if (!erased.epochs.empty())", "if (false)", "AWitnessedLock"),
     ("rejoin: a contested range is proven", RECLAIM, "file.proofs.contested.contains(position)", "false",
@@ -723,16 +724,17 @@ REJOIN_MUTATIONS = [
     ("rejoin: a lock covers no receiver of its descriptor", COVERAGE, "add_holder(holder.process);", "(void)holder;",
      "ALostLockCovers"),
     ("rejoin: a lock does not cover its opener", COVERAGE, "add_holder(origin.opener);", "{}", "AReleasedLockCovers"),
-    ("rejoin: names overtake a covered write", REJOIN, "std::min(first_lost_write_, first_change(*write))",
-     "Time::max()", "NamesEnd"),
-    ("rejoin: names overtake the data of a covered step", REJOIN, "  find_writes_lost_with_steps();", "", "NamesEnd"),
+    ("rejoin: names overtake a covered write", PLAN, "add_loss(write.authors, first_change(write));", "(void)write;",
+     "NamesEnd"),
+    ("rejoin: names overtake the data of a covered step", PLAN, "    look_ahead(changes, writes, so_far);\n", "",
+     "NamesEnd"),
     ("rejoin: an unknown opener covers nobody", COVERAGE, "!owner_found", "(!owner_found && sharers.empty())",
      "AnUnknownOpener"),
     ("rejoin: a script outlives its command's changes", STOPPER, "losers.insert(member.id);",
      "losers.insert(id_of(author));", "AScriptGivesUp"),
     ("rejoin: a standby gets a lock that it cannot use", STOPPER, "!d_.processes || failed.empty()", "true",
      "AStandbyThat"),
-    ("rejoin: a later record has a covered change", REJOIN, "covered_records_.insert(change.inodes[0].ino);", "{}",
+    ("rejoin: a later record has a covered change", PLAN, "records.insert(change.inodes.front().ino);", "{}",
      "ACoveredAttribute"),
     ("rejoin: a holder keeps failing descriptors", STOPPER, "failing.contains(holder.pid)", "false", "AHolderThat"),
     ("rejoin: a holder outlives its changes", REJOIN, "d_.stopper.note_discarded(write.authors);", "", "AHolderThat"),
@@ -757,16 +759,17 @@ REJOIN_MUTATIONS = [
      "lock.owner).second)", "lock.owner).second && false)", "ALockThatAnother"),
     ("rejoin: a removed lock file is proof", RECLAIM, "if (unchanged) file", "if (unchanged || true) file",
      "ARemovedLock"),
-    ("rejoin: a truncate follows a lost copy", REJOIN, "&& destroys_data(write)", "&& false",
+    ("rejoin: a truncate follows a lost copy", PLAN, "(destroys_data(write) &&", "(false &&",
      "ATruncateAfter"),
-    ("rejoin: a lost rename protects nothing", REJOIN, "if (moved) misplaced_.insert(inode.ino);", "", "AFileThatLost"),
-    ("rejoin: changes are repeated without their lock file", REJOIN,
-     "if (!lost_.empty()) locks_.give_up_created();", "", "ALockFile"),
+    ("rejoin: a lost rename protects nothing", PLAN, "if (moved) misplaced.insert(inode.ino);", "", "AFileThatLost"),
+    ("rejoin: changes are repeated without their lock file", PLAN,
+     "inode.created && d_.locks.give_up_created(inode.ino)", "false", "ALockFile"),
     ("rejoin: a changed inode is overwritten", VERSIONS, "return meta::encode(a) == meta::encode(b);", "return true;",
      "OnlyTheChanged"),
-    ("rejoin: names go on after a conflict", REJOIN, "follows_loss(change.at)", "false",
+    ("rejoin: names go on after a conflict", PLAN, "follows_loss(change.authors, moment)", "false",
      "NamesStop"),
-    ("rejoin: a dead writer in place is ignored", VERSIONS, "if (locked) return false;", "", "AnOverwrite"),
+    ("rejoin: a dead writer in place is ignored", VERSIONS, "ended ? others_may_have_locked(ino) : false", "false",
+     "AnOverwrite"),
     ("rejoin: a quota refuses repeated data", "src/block/space.cc", "impl_->restoring = true;", "",
      "ALoweredQuota"),
     ("rejoin: repeated data has no allowance", "src/fs/quota/quota_escrow.cc", "needed && rejoining()", "false",
@@ -784,7 +787,8 @@ REJOIN_MUTATIONS = [
      "ALockThatAnotherNodeHasFound"),
     ("rejoin: a test trusts the cached list", "src/fs/advisory/key_mode.cc",
      "!(refused || outcome.found_free)", "!refused", "ATestSeesALock"),
-    ("rejoin: refused pages leave no mark", REJOIN, "d_.opens.discard_refused_pages();", "", "AFileWhoseMapped"),
+    ("rejoin: refused pages leave no mark", OPEN_FILES, "note_discarded({ino, Ino(ino.family(), 0)});", "(void)ino;",
+     "AFileWhoseMapped"),
     ("rejoin: an old descriptor writes on", OPEN_FILES,
      "if (open.ino == file.ino && writes(open.flags)) fail(handle, open);", ";", "OnlyTheChanged"),
     ("rejoin: a discarded file is renamed", "src/fs/bodies/name_barrier.cc",
@@ -793,6 +797,17 @@ REJOIN_MUTATIONS = [
      "  ETCFS_CHECK(check_tree_complete());\n", "", "OnlyTheChanged"),
 ]
 add_directed(REJOIN_MUTATIONS, "scenario_test Rejoin")
+add_directed([
+    ("dependents: a barred service goes on", AUTHORSHIP, "dependents.refuses(process)", "false", "AScriptKeeps"),
+    ("dependents: their uncommitted changes are repeated", PLAN, "author.last >= known->second", "false",
+     "AScriptKeeps"),
+    ("dependents: every service loses its names", PLAN, "if (!has_services(authors)) lower", "lower", "AScriptKeeps"),
+    ("dependents: a broken lock goes unnoticed", REJOIN, "if (!taken[i])", "if (true)", "NothingIsStored"),
+    ("dependents: a unit is only a session", DEPENDENTS, "known.has_own_cgroup", "false", "AUnitIsBarred"),
+    ("dependents: a killed holder bars its supervisor", STOPPER, "counts_as_crashed(*on_behalf_of(author))", "false",
+     "TheSupervisor"),
+    ("dependents: an outdated descriptor overwrites", OPEN_FILES, "file.outdated = true;", "", "AnOldDescriptor"),
+], "scenario_test Dependents")
 
 # Lock masters. The fifth field is as above.
 MASTER, CLIENT, TENURES, LOCK_OP = (f"src/fs/advisory/{name}.cc"
@@ -969,7 +984,7 @@ FORWARD_MUTATIONS = [
     ("forwarding: the server's kernel caches names", "src/fs/cache/metadata_cache.cc",
      "forwarding_.is_served(f) || ", "", "NeitherKernel"),
     ("forwarding: a write of unknown outcome leaves no mark", "src/fs/rejoin/rejoin.cc",
-     "file != Ino{}) note_lost(file, true);", "file != Ino{}) continue;", "NothingBuildsOn"),
+     "file != Ino{}) omitted_.lose(file, true);", "file != Ino{}) continue;", "NothingBuildsOn"),
     ("forwarding: a file is deleted without asking the senders", "src/fs/lifetime/inode_deleter.cc",
      "if (d_.cache.has_unknown_users(fam)) return false;", "", "AnOpenFileOutlives"),
     ("forwarding: a close overtakes an abandoned write", "src/fs/forward/forwarder.cc",

@@ -12,5 +12,5 @@ target_link_libraries(scenario_test PRIVATE etcfs_sim_scenarios etcfs_ctl GTest:
 etcfs_test_group(. create handoff inode_lifetime last_close latency link lookup preallocation progress protocol rename synchronous unlink)
 etcfs_test_group(. access_time containment etcd_budget free_map health large_directory late_host long_deletion full_device shared_memory)
 etcfs_test_group(. channel extent_records forward forward_cost forward_mapping loan lock_master rejoin released_locks reservation scrub shared_file tenant)
-etcfs_test_group(. attribute_lease forward_names kernel_calls reused_owner soft_mount)
+etcfs_test_group(. attribute_lease dependents forward_names kernel_calls reused_owner soft_mount)
 etcfs_tests(scenario_test 300)

@@ -180,9 +180,82 @@ class Programs {
   std::set<std::string> disturbed_;
 };
 
+// Shell scripts, each run in a new service. They take no advisory lock, and never sync.
+class Scripts {
+ public:
+  explicit Scripts(Cluster& cluster) : cluster_(cluster) {}
+
+  // `cat input >> archive && rm input`
+  void archive(Mount& node, const std::string& directory) {
+    const std::string record = fmt::format("<{}>", ++serial_), input = directory + "/" + record;
+    const SimProcesses::Pid shell = node.processes().start_service();
+    std::size_t rejoins = 0;
+    const auto copy = [&] {
+      const int error = append(node, "archive", record);
+      rejoins = node.rejoins();
+      return error;
+    };
+    // A removal that commits before the fence is as exposed as in a power failure.
+    if (command(node, shell, [&] { return node.create(input); }) == 0 &&
+        command(node, shell, copy) == 0 &&
+        command(node, shell, [&] { return node.unlink(input); }) == 0 && node.rejoins() > rejoins)
+      archived_.push_back(record);
+    node.processes().exit(shell);
+  }
+
+  // `mkdir lock && work && rmdir lock`. A lock that stays behind is out of use after a while.
+  void work_under_lock(Mount& node) {
+    const std::string lock = fmt::format("locks/{}", rt::now().time_since_epoch() / 8s);
+    const SimProcesses::Pid shell = node.processes().start_service();
+    if (command(node, shell, [&] { return take(node, lock, shell); }) == 0) {
+      const auto superseded = [&] { return holders_[lock] != std::pair(&node, shell); };
+      for (std::uint64_t n = random_below(4); n > 0; n--) {
+        const bool late = superseded();
+        if (command(node, shell, [&] { return append(node, "worked", "x"); }) == 0 && late)
+          cluster_.fail("two scripts work under " + lock);
+      }
+      (void)command(node, shell, [&] { return node.rmdir(lock); });
+    }
+    node.processes().exit(shell);
+  }
+
+  void verify(Mount& node) {
+    const std::string archive = node.get("archive");
+    for (const std::string& record : archived_)
+      if (archive.find(record) == std::string::npos)
+        cluster_.fail("after a fence, a script has removed " + record + ", whose copy is lost");
+  }
+
+ private:
+  int command(Mount& node, SimProcesses::Pid shell, const std::function<int()>& call) {
+    int error = 0;
+    if (run_process(node, shell, [&] { error = call(); })) cluster_.fail("stopped a script");
+    pause_up_to(1500ms);
+    return error;
+  }
+
+  int take(Mount& node, const std::string& lock, SimProcesses::Pid shell) {
+    const int error = node.mkdir(lock);
+    if (error == 0) holders_[lock] = {&node, shell};
+    return error;
+  }
+
+  static int append(Mount& node, const std::string& path, std::string_view text) {
+    File file;
+    if (const int error = node.try_open(path, O_WRONLY | O_APPEND, file)) return error;
+    const int error = node.write(file, 0, text, {.append = true});
+    return node.try_close(file) != 0 ? EIO : error;
+  }
+
+  Cluster& cluster_;
+  std::uint64_t serial_ = 0;
+  std::vector<std::string> archived_;
+  std::map<std::string, std::pair<Mount*, SimProcesses::Pid>> holders_;
+};
+
 class Fences {
  public:
-  explicit Fences(Cluster& cluster) : cluster_(cluster), programs_(cluster) {
+  explicit Fences(Cluster& cluster) : cluster_(cluster), programs_(cluster), scripts_(cluster) {
     for (const char* name : {"a", "b", "c"})
       if (nodes_.size() < 2 || random_below(2) == 0) nodes_.push_back(&cluster.mount(name));
   }
@@ -193,6 +266,7 @@ class Fences {
     for (std::size_t i = 0; i < nodes_.size(); i++)
       cluster_.require(nodes_[i]->mkdir(std::to_string(i)), "mkdir");
     for (const char* service : {"0/x", "y"}) nodes_[0]->put(std::string(service) + ".journal", "");
+    if (shared) prepare_scripts(*nodes_[0]);
     for (std::size_t i = 0; i < nodes_.size(); i++) {
       if (shared)
         start_shared(*nodes_[i], std::to_string(i));
@@ -212,6 +286,7 @@ class Fences {
     }
     for (PrivateTree& tree : trees_) tree.verify(*nodes_[random_below(nodes_.size())]);
     programs_.verify(*nodes_.back());
+    if (shared) scripts_.verify(*nodes_.back());
   }
 
  private:
@@ -227,6 +302,12 @@ class Fences {
       if (random_below(4) == 0) return body();
       if (run_process(node, 0, body)) cluster_.fail("stopped a process that has no lock");
     });
+  }
+
+  void prepare_scripts(Mount& node) {
+    for (const char* file : {"archive", "worked"}) node.put(file, "");
+    cluster_.require(node.mkdir("locks"), "mkdir");
+    cluster_.require(node.syncfs(), "syncfs");
   }
 
   void start_primary(Mount& node, const std::string& directory) {
@@ -260,6 +341,9 @@ class Fences {
       repeat(3s, [this, &node] { programs_.serve_as_master(node, "0/x", Kind::kFlock); });
       repeat(3s, [this, &node] { programs_.serve_as_master(node, "y", Kind::kPosix); });
     }
+    cluster_.require(node.mkdir("inputs-" + own), "mkdir");
+    repeat(1s, [=, this, &node] { scripts_.archive(node, "inputs-" + own); });
+    repeat(2s, [this, &node] { scripts_.work_under_lock(node); });
     const auto any_directory = [this] { return std::to_string(random_below(nodes_.size())); };
     repeat_on(node, [=, this, &node] { programs_.replace_file(node, any_directory(), own); });
     repeat_on(node, [=, this, &node] { programs_.rewrite_file(node, own + "/rewritten"); });
@@ -296,6 +380,7 @@ class Fences {
 
   Cluster& cluster_;
   Programs programs_;
+  Scripts scripts_;
   std::vector<Mount*> nodes_;
   std::deque<PrivateTree> trees_;
   rt::Group processes_{rt::Runtime::current(), "programs"};

@@ -52,6 +52,9 @@ struct Pair {
 
   // For processes of A. Each call happens at a time of its own.
   Pid fork(Pid parent = 0) { return a.processes().fork(parent); }
+  Pid service(Pid parent = 0, std::uint64_t cgroup = SimProcesses::kRootCgroup) {
+    return a.processes().start_service(parent, cgroup);
+  }
   void as(Pid pid, const std::function<int()>& call) {
     a.as_process(pid, [&] { EXPECT_EQ(call(), 0); });
     rt::sleep_for(1ms);

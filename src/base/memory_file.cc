@@ -38,6 +38,7 @@ constexpr Shape kShapes[MemoryFile::kTables] = {
     {1, 1 << 20},  // files and directories of which something is lost, unheard
     {2, MemoryFile::kMaxDiscarded},
     {1, MemoryFile::kMaxBarredProcesses},
+    {5, MemoryFile::kMaxBars + MemoryFile::kMaxWriters},
 };
 
 constexpr std::size_t table_word(std::size_t table) {

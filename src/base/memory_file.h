@@ -32,10 +32,12 @@ class MemoryFile {
     kOwners,
     kLost,
     kDiscarded,
-    kBarredProcesses
+    kBarredProcesses,
+    kServices
   };
-  static constexpr std::size_t kTables = 10, kMostFields = 8;
+  static constexpr std::size_t kTables = 11, kMostFields = 8;
   static constexpr std::size_t kMaxDiscarded = 120'000, kMaxBarredProcesses = 16'384;
+  static constexpr std::size_t kMaxBars = 256, kMaxWriters = 768;  // both in kServices
   using Record = std::array<std::uint64_t, kMostFields>;  // [0] is never 0
 
   // Single words, by name.

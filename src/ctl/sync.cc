@@ -72,7 +72,7 @@ int sync_mount(const std::string& mountpoint, std::ostream& err) {
 
 Verb accept_loss_verb() {
   return {.name = "accept-loss",
-          .help = "Allow changes again to files that have lost unsynced writes here",
+          .help = "Allow changes again by the programs and to the files that have lost some here",
           .positionals = {{"MOUNTPOINT", "Where the filesystem is mounted"}},
           .run_without_etcd = accept_loss};
 }

@@ -76,7 +76,7 @@ struct Config {
   bool local_locks = false;  // the kernel keeps advisory locks, so other nodes do not see them
   bool direct_rdwr = false;
   fuse::LostLocks lost_locks = fuse::LostLocks::kKill;
-  bool fail_on_loss = false;
+  enum class OnLoss { kRefuse, kContinue, kFail } on_loss = OnLoss::kRefuse;
   bool rejoin = true;
   bool discard = false;
   bool scrub = true, scrub_data = false;

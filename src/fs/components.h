@@ -60,6 +60,7 @@
 #include "fs/namespace/lookup_ops.h"
 #include "fs/open/open_file_table.h"
 #include "fs/open/open_references.h"
+#include "fs/rejoin/authorship.h"
 #include "fs/rejoin/mark_sweeper.h"
 #include "fs/rejoin/rejoin.h"
 #include "fs/request/attempt.h"
@@ -263,8 +264,13 @@ struct Components : private FileHost {
       {coherence, listing_body, cache, runner, mount_point, opener, anchors, router}};
 
   // rejoin/
-  HolderStopper stopper{{options.processes, opens, advisory, options.stop_lock_holders}};
-  MarkSweeper mark_sweeper{{d.keys, d.stream, lifecycle, reader, opens}};
+  HolderStopper stopper{
+      {options.processes, opens, advisory, options.stop_lock_holders, options.refuse_dependents}};
+  ForeignChanges foreign_changes{{lifecycle, runner}};
+  ExclusiveNames exclusive_names;
+  Authorship authorship{
+      {options.processes, options.refuse_dependents, advisory, opens, exclusive_names}};
+  MarkSweeper mark_sweeper{{d.keys, d.stream, lifecycle, reader, opens, options.processes}};
   const Rejoin::Deps rejoins{{d.kv, d.keys, d.guard, reader, d.super.overwrite},
                              {lifecycle, advisory, opens},
                              {store, cache, opens, runner, writer, deleter, reaper},
@@ -273,12 +279,15 @@ struct Components : private FileHost {
                              opens,
                              reply_cache,
                              stopper,
+                             foreign_changes,
+                             exclusive_names,
                              options.processes,
-                             options.stop_lock_holders};
+                             options.stop_lock_holders,
+                             options.refuse_dependents};
 
   // mount/
   InodeCounter inode_counter{d.kv, d.keys, d.stream};
-  ControlRequests control{{d.space, opens, advisory, mover, syncer}};
+  ControlRequests control{{d.space, opens, advisory, mover, syncer, options.processes}};
   Recovery recovery{{coherence, d.keys, d.stream, d.locks, io, lifecycle, cache, opens, open_refs,
                      reply_cache, runner, advisory}};
   MountStatus status{

@@ -16,13 +16,6 @@ bool has_peer_channel(const Components& c) {
   return (c.limits.known_features() & meta::kFeaturePeerChannel) != 0;
 }
 
-// Who has made a change matters only if it may rely on an advisory lock.
-void note_author(const Components& c) {
-  if (!c.options.processes || !c.advisory.local().in_use()) return;
-  if (RequestContext* request = RequestContext::current())
-    request->set_author(c.options.processes->identify(request->caller()));
-}
-
 }  // namespace
 
 Filesystem::Filesystem(Deps deps, FsOptions options)
@@ -43,7 +36,18 @@ std::vector<LockedHandle> Filesystem::lost_locks() const { return impl_->opens.l
 
 bool Filesystem::stop_holders(const StopHolders& stop) { return impl_->stopper.run(stop); }
 
+Result<bool> Filesystem::changed_during_fence(Ino ino) {
+  if (!impl_->options.refuse_dependents || meta::in_snapshots(ino)) return false;
+  return impl_->foreign_changes.is_changed(ino);
+}
+
+Result<bool> Filesystem::changed_during_fence(Ino directory, std::string_view name) {
+  if (!impl_->options.refuse_dependents || meta::in_snapshots(directory)) return false;
+  return impl_->foreign_changes.is_changed(directory, name);
+}
+
 void Filesystem::retire(EndedEpoch& ended) {
+  ended.exclusive_names = impl_->exclusive_names.all();
   ended.places = impl_->status.places_of(uncommitted_inodes());
   impl_->recovery.retire(ended);
   ended.step_authors = impl_->step_authors.all();
@@ -122,6 +126,10 @@ Result<void> Filesystem::restore(const Legacy& legacy) {
   Components& c = *impl_;
   if (has_peer_channel(c)) ETCFS_CHECK(c.inherited_receipts.mark_partial(legacy));
   ETCFS_CHECK(c.recovery.restore(legacy));
+  c.lifecycle.spawn([&c] {
+    if (const GatePass pass = c.lifecycle.enter(); pass && c.io.sync_all() && c.d.stream.sync())
+      c.authorship.note_inherited_changes_committed();
+  });
   return c.inherited_receipts.complete();
 }
 
@@ -190,7 +198,7 @@ Tree& Filesystem::tree_of(Ino ino) const {
 Result<Components*> Filesystem::for_change(Ino ino) const {
   if (meta::in_snapshots(ino)) return Reason::kReadOnly;
   ETCFS_CHECK(impl_->access.may_use(ino));
-  note_author(*impl_);
+  ETCFS_CHECK(impl_->authorship.admit());
   return impl_.get();
 }
 
@@ -237,6 +245,7 @@ Result<AttrReply> Filesystem::known_attributes(Ino ino) const {
 
 Result<AttrReply> Filesystem::setattr(const Caller& caller, Ino ino, const SetAttr& set) {
   ETCFS_TRY(const auto live, for_change(ino));
+  if (set.size) ETCFS_CHECK(live->opens.check_overwrite(set.handle));
   return live->attribute_ops.setattr(caller, ino, set);
 }
 
@@ -254,36 +263,40 @@ Result<std::string> Filesystem::readlink(Ino ino) { return tree_of(ino).readlink
 Result<Entry> Filesystem::mknod(const Caller& caller, Ino parent, std::string_view name,
                                 std::uint32_t mode, std::uint64_t rdev) {
   ETCFS_TRY(const auto live, for_change(parent));
-  return live->create_ops.mknod(caller, parent, name, mode, rdev);
+  return live->authorship.note_exclusive(parent, name, live->create_ops.mknod(caller, parent, name, mode, rdev));
 }
 
 Result<Entry> Filesystem::mkdir(const Caller& caller, Ino parent, std::string_view name,
                                 std::uint32_t mode) {
   ETCFS_TRY(const auto live, for_change(parent));
-  return live->create_ops.mkdir(caller, parent, name, mode);
+  return live->authorship.note_exclusive(parent, name, live->create_ops.mkdir(caller, parent, name, mode));
 }
 
 Result<Entry> Filesystem::symlink(const Caller& caller, Ino parent, std::string_view name,
                                   std::string_view target) {
   ETCFS_TRY(const auto live, for_change(parent));
-  return live->create_ops.symlink(caller, parent, name, target);
+  return live->authorship.note_exclusive(parent, name, live->create_ops.symlink(caller, parent, name, target));
 }
 
 Result<Entry> Filesystem::link(const Caller& caller, Ino ino, Ino new_parent,
                                std::string_view new_name) {
   ETCFS_TRY(const auto live, for_change(new_parent));
   if (&tree_of(ino) != &tree_of(new_parent)) return Reason::kCrossVolume;
-  return live->create_ops.link(caller, ino, new_parent, new_name);
+  return live->authorship.note_exclusive(new_parent, new_name, live->create_ops.link(caller, ino, new_parent, new_name));
 }
 
 Result<void> Filesystem::unlink(const Caller& caller, Ino parent, std::string_view name) {
   ETCFS_TRY(const auto live, for_change(parent));
-  return live->link_ops.unlink(caller, parent, name);
+  ETCFS_CHECK(live->link_ops.unlink(caller, parent, name));
+  live->exclusive_names.remove(parent, name);
+  return {};
 }
 
 Result<void> Filesystem::rmdir(const Caller& caller, Ino parent, std::string_view name) {
   ETCFS_TRY(const auto live, for_change(parent));
-  return live->link_ops.rmdir(caller, parent, name);
+  ETCFS_CHECK(live->link_ops.rmdir(caller, parent, name));
+  live->exclusive_names.remove(parent, name);
+  return {};
 }
 
 Result<void> Filesystem::rename(const Caller& caller, Ino parent, std::string_view name,
@@ -291,14 +304,19 @@ Result<void> Filesystem::rename(const Caller& caller, Ino parent, std::string_vi
                                 bool whiteout) {
   if (&tree_of(parent) != &tree_of(new_parent)) return Reason::kCrossVolume;
   ETCFS_TRY(const auto live, for_change(parent));
-  return live->link_ops.rename(caller, {{parent, name}, {new_parent, new_name}, mode, whiteout});
+  ETCFS_CHECK(live->link_ops.rename(caller, {{parent, name}, {new_parent, new_name}, mode, whiteout}));
+  live->exclusive_names.remove(parent, name);
+  live->exclusive_names.remove(new_parent, new_name);
+  return {};
 }
 
 Result<Filesystem::Created> Filesystem::create(const Caller& caller, Ino parent,
                                                std::string_view name, std::uint32_t mode,
                                                int open_flags) {
   ETCFS_TRY(const auto live, for_change(parent));
-  return volumes_->open_guard.admit(parent, [&] { return live->create_ops.create(caller, parent, name, mode, open_flags); });
+  Result<Created> made = volumes_->open_guard.admit(parent, [&] { return live->create_ops.create(caller, parent, name, mode, open_flags); });
+  if (made && (open_flags & O_EXCL)) live->authorship.note_exclusive(parent, name, made->entry.ino);
+  return made;
 }
 
 Result<Filesystem::Created> Filesystem::tmpfile(const Caller& caller, Ino parent,
@@ -308,7 +326,7 @@ Result<Filesystem::Created> Filesystem::tmpfile(const Caller& caller, Ino parent
 }
 
 Result<OpenReply> Filesystem::open(const Caller& caller, Ino ino, int open_flags) {
-  if (open_flags & O_TRUNC) note_author(*impl_);
+  if (writes(open_flags) || (open_flags & O_TRUNC)) ETCFS_CHECK(impl_->authorship.admit());
   // The kernel empties the file without its lock, so a concurrent append can leave a wrong size.
   if ((open_flags & O_TRUNC) && impl_->opens.has_writers(ino)) impl_->coherence.note_size_unknown(ino);
   // SEEK_DATA would write them back later, and tar would find that the file has changed meanwhile.
@@ -326,13 +344,20 @@ Result<ReadReply> Filesystem::read(Ino ino, Handle handle, std::uint64_t offset,
 Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle handle,
                                       std::uint64_t offset, std::span<const std::byte> data,
                                       WriteFlags flags, block::Buffer* buffer) {
-  ETCFS_TRY(const auto live, for_change(ino));
+  if (meta::in_snapshots(ino)) return Reason::kReadOnly;
+  Components* const live = impl_.get();
+  ETCFS_CHECK(live->access.may_use(ino));
+  if (const Result<void> admitted = live->authorship.admit_write(handle, flags); !admitted) {
+    invalidate_kernel_copy(ino);
+    return admitted.error();
+  }
   return live->write_op.write(caller, ino, handle, offset, data, flags, buffer);
 }
 
 bool Filesystem::opened_direct(Handle handle) const { return impl_->opens.is_direct(handle); }
 
 Result<void> Filesystem::flush(Ino ino, Handle handle, std::uint64_t lock_owner) {
+  impl_->authorship.await_writer();
   return impl_->handle_ops.flush(ino, handle, lock_owner);
 }
 
@@ -344,7 +369,7 @@ Result<void> Filesystem::fsync(Ino ino, Handle handle, bool data_only) {
   const Time begin = rt::now();
   const Result<void> synced = tree_of(ino).fsync(ino, handle, data_only);
   impl_->sharing.note_sync(ino.family(), begin);
-  return synced;
+  return synced ? impl_->authorship.check() : synced;
 }
 
 Result<std::uint64_t> Filesystem::lseek(Ino ino, Handle, std::uint64_t offset, SeekWhat what) {
@@ -354,11 +379,13 @@ Result<std::uint64_t> Filesystem::lseek(Ino ino, Handle, std::uint64_t offset, S
 Result<void> Filesystem::fallocate(const Caller& caller, Ino ino, Handle handle, int mode,
                                    std::uint64_t offset, std::uint64_t length) {
   ETCFS_TRY(const auto live, for_change(ino));
+  ETCFS_CHECK(live->opens.check_overwrite(handle));
   return live->range_ops.fallocate(caller, ino, handle, mode, offset, length);
 }
 
 Result<std::uint64_t> Filesystem::copy_range(const Caller& caller, const CopyRange& asked) {
   ETCFS_TRY(const auto live, for_change(asked.to));
+  ETCFS_CHECK(live->opens.check_overwrite(asked.to_handle));
   return live->range_ops.copy_range(caller, asked, meta::in_snapshots(asked.from) ? &volumes_->snapshot_tree : nullptr);
 }
 
@@ -378,7 +405,8 @@ Result<void> Filesystem::releasedir(Ino ino, Handle handle) {
 
 Result<void> Filesystem::fsyncdir(Ino ino, Handle handle) {
   ETCFS_CHECK(impl_->access.may_use(ino));
-  return tree_of(ino).fsyncdir(handle);
+  ETCFS_CHECK(tree_of(ino).fsyncdir(handle));
+  return impl_->authorship.check();
 }
 
 Result<StatFs> Filesystem::statfs(Ino ino) { return tree_of(ino).statfs(ino); }
@@ -415,6 +443,7 @@ Result<LockRequest> Filesystem::getlk(Ino ino, const LockRequest& request) {
 Result<void> Filesystem::setlk(const Caller& caller, Ino ino, Handle handle,
                                const LockRequest& request, bool wait) {
   if (request.type != LockRequest::Type::kUnlock) ETCFS_CHECK(impl_->access.may_use(ino));
+  if (request.type != LockRequest::Type::kUnlock) ETCFS_CHECK(impl_->authorship.check());
   ETCFS_CHECK(volumes_->lock_budget.admit(ino, request));
   if (request.type == LockRequest::Type::kRead) impl_->sharing_monitor.watch(ino);
   const Time begin = rt::now();
@@ -430,6 +459,7 @@ meta::ControlReply Filesystem::control(Handle session, const meta::ControlReques
 Result<void> Filesystem::submit_control(Handle session, std::string_view request) {
   // The root was opened between two epochs, so no release would end the session.
   if (session == 0) return Reason::kNoAttribute;
+  ETCFS_CHECK(impl_->authorship.check());
   return volumes_->sessions.submit(session, request);
 }
 

@@ -80,6 +80,10 @@ class Filesystem {
   // Before serving again: has `stop` stop those processes, and then the lock holders that have lost
   // changes. Blocks. False if a holder was not found.
   bool stop_holders(const StopHolders& stop);
+  // For a call that has waited for the rejoin: whether another node has changed the inode, or the
+  // one that has the name. Both block.
+  Result<bool> changed_during_fence(Ino ino);
+  Result<bool> changed_during_fence(Ino directory, std::string_view name);
   // After a fence and stop(), also of the commit stream: moves the uncommitted changes into
   // `ended`.
   void retire(EndedEpoch& ended);

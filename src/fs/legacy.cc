@@ -38,7 +38,8 @@ MemoryFile::Record record_of(const OpenDescriptor& o) {
               std::uint64_t{o.failed} << (kFlagsBits + 4) |
               std::uint64_t{o.holders_pending} << (kFlagsBits + 5) |
               std::uint64_t{o.stops_holders} << (kFlagsBits + 6) |
-              std::uint64_t{o.new_failure} << (kFlagsBits + 7)};
+              std::uint64_t{o.new_failure} << (kFlagsBits + 7) |
+              std::uint64_t{o.outdated} << (kFlagsBits + 8)};
 }
 
 // After a downgrade, release 0.3 would execute a forwarded operation of a new kind again. It takes this
@@ -109,6 +110,7 @@ void merge_doubles(std::vector<OpenDescriptor>& open) {
     open[n - 1].stops_holders = open[n - 1].stops_holders || o.stops_holders;
     open[n - 1].holders_pending = open[n - 1].holders_pending || o.holders_pending;
     open[n - 1].new_failure = open[n - 1].new_failure || o.new_failure;
+    open[n - 1].outdated = open[n - 1].outdated || o.outdated;
   }
   open.resize(n);
 }
@@ -148,7 +150,8 @@ Legacy legacy_of(const MemoryFile& file) {
                         .failed = (r[2] >> (kFlagsBits + 4) & 1) != 0,
                         .stops_holders = (r[2] >> (kFlagsBits + 6) & 1) != 0,
                         .holders_pending = (r[2] >> (kFlagsBits + 5) & 1) != 0,
-                        .new_failure = (r[2] >> (kFlagsBits + 7) & 1) != 0});
+                        .new_failure = (r[2] >> (kFlagsBits + 7) & 1) != 0,
+                        .outdated = (r[2] >> (kFlagsBits + 8) & 1) != 0});
   });
   merge_doubles(out.open);
   file.each(Table::kPages, [&](const MemoryFile::Record& r) { out.pages.push_back(Ino{r[0]}); });

@@ -32,6 +32,7 @@ struct FsOptions {
   Nanos soft{0};                  // how long operations wait for the lease; 0: without limit
   bool sync = false;              // -o sync: every operation waits for its commit
   bool stop_lock_holders = true;  // false: a lost advisory lock is only reported, once
+  bool refuse_dependents = true;  // false: a fence affects only the files that lose changes
   bool direct_rdwr = false;       // every O_RDWR descriptor bypasses the page cache
   bool relatime = false;          // reads update access times
   std::uint64_t dirty_bytes = 256 * kMiB;  // beyond: write() waits for write-back

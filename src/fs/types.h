@@ -3,6 +3,7 @@
 
 #include <cstdint>
 #include <functional>
+#include <memory>
 #include <optional>
 #include <span>
 #include <string>
@@ -139,6 +140,8 @@ struct CopyRange {
   std::uint64_t from_offset = 0, to_offset = 0, length = 0;
 };
 
+struct Process;
+
 // An open descriptor, as far as it must outlive the node that served it: this process, or this
 // epoch.
 struct OpenDescriptor {
@@ -152,8 +155,10 @@ struct OpenDescriptor {
   bool stops_holders = false;    // it lost a lock, so its processes change nothing any more
   bool holders_pending = false;  // they have yet to be found
   bool new_failure = false;      // it has failed since the end of the last rejoin
+  bool outdated = false;         // another node has changed the file in a fence: it only appends
   std::int32_t opener = 0;       // a thread; not journaled
   Time opened{};
+  std::shared_ptr<const Process> opener_process;  // not journaled
 };
 
 // Bytes to be answered: pieces stay valid until the next blocking call or the end of this object.

@@ -15,6 +15,7 @@
 #include "base/assert.h"
 #include "block/device.h"
 #include "fuse/caller_info.h"
+#include "fuse/holders/late_calls.h"
 #include "fuse/kill_watch.h"
 #include "fuse/recovery/request_journal.h"
 #include "fuse/request.h"
@@ -59,6 +60,7 @@ struct Session::Impl final : Connection {
   bool answer_refusal(const fuse_in_header& header);
   bool answer_search(const fuse_in_header& header);
   bool answer_barred(const fuse_in_header& header);
+  bool answer_overtaken(const fuse_in_header& header);
   Result<void> sync_when_serving();
   bool keep(const fuse_in_header& header);
   bool answer_dying(const fuse_in_header& header);
@@ -89,6 +91,8 @@ struct Session::Impl final : Connection {
   rt::Condition handled, resumed;
   fs::MountSummary summary;  // while paused
   bool stale_pages = false;
+  std::uint64_t resumes = 0;
+  LateCalls late_calls;
   KillWatch kill_watch{
       {is_dying, is_exiting, [this](const auto& header) { reply_raw(header, EINTR); }}};
   Counters counters;

@@ -90,6 +90,18 @@ bool Session::Impl::answer_barred(const fuse_in_header& header) {
   return true;
 }
 
+// For a call that has waited for a rejoin. Blocks.
+bool Session::Impl::answer_overtaken(const fuse_in_header& header) {
+  const Result<bool> overtaken = LateCalls::is_overtaken(*fs, header);
+  if (overtaken ? !*overtaken : overtaken.error() == Reason::kFenced) return false;
+  if (overtaken)
+    ETCFS_LOG_WARN(
+        "refused a call that has waited for the rejoin: another node has changed the file",
+        log::field("pid", header.pid), log::field("ino", to_ino(header.nodeid).v));
+  reply(header.unique, overtaken ? EIO : errno_of(overtaken.error()), {});
+  return true;
+}
+
 void Session::Impl::reply_raw(const fuse_in_header& header, int error,
                               std::span<const std::byte> payload) {
   if (error != 0 && options.losses && is_mapped_write(header))
@@ -166,6 +178,7 @@ void Session::Impl::handle(RequestBuffer& request) {
   if (!is_mapped_write(header))  // any process may have changed those pages
     fs::RequestContext::current()->set_caller(static_cast<std::int32_t>(header.pid));
   KillWatch::Watched watched(kill_watch, header);
+  const std::uint64_t resumes_at_arrival = resumes;
   watched.wait_for_abandoned();
   for (;;) {
     if (paused && !plain && (answer_paused(header) || !keep(header) || answer_dying(header)))
@@ -191,9 +204,13 @@ void Session::Impl::handle(RequestBuffer& request) {
     const bool repeated = request.replayed || (header.unique & kResent) != 0;
     const bool left = !done && !locks && repeated && answer_dying(header);
     if (fs && follows_earlier_replies(header)) fs->asked_by(static_cast<std::int32_t>(header.pid));
+    const bool waited = repeated || resumes != resumes_at_arrival;
+    const bool late = fs && !plain && (waited || late_calls.has_thread_of(header));
+    const bool refused = late && !done && !left && answer_overtaken(header);
     Request req(*this, header, watched, request.staged ? &request.written : nullptr);
-    if (!done && !left) dispatch(req);
+    if (!done && !left && !refused) dispatch(req);
     const bool over = req.must_repeat();
+    if (late && !over) late_calls.note_served(header);
     if (watched.abandoned() && !over && file_changed_by(header) != Ino{})
       fs->invalidate_kernel_copy(file_changed_by(header));
     if (--handling == 0) handled.notify_all();
@@ -226,6 +243,7 @@ bool Session::is_closing(fs::Handle handle) const { return impl_->kill_watch.is_
 void Session::resume(fs::Filesystem& fs, bool fail_changes) {
   impl_->fail_kept_changes = fail_changes;
   impl_->fs = &fs;
+  impl_->resumes++;
   impl_->tenure++;
   impl_->paused = false;
   fs.kernel_asks_again();

@@ -272,7 +272,7 @@ class Losses(Base):
             self.assertRaisesRegex(OSError, "Input/output", f.close)
 
     def test_every_loss_is_counted_and_reported(self):
-        self.mount()
+        self.mount("-o", "on-loss=continue")
         self.expect_error(self.node, node_logs.FENCED_WITH_LOSS)
         for _ in range(2):
             self.crash()

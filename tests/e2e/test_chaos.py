@@ -221,6 +221,8 @@ class Chaos(Base):
             for path in (self.a / name).glob("f*"):
                 with open(path, "rb") as file:
                     self.assertIn([outcome(os.fsync, file) for _ in range(2)], ([None, None], ["EIO", None]))
+        # This process has started the writer, and so may depend on what that has lost.
+        testbed.run([testbed.bin_dir() / "etcfsctl", "accept-loss", self.a])
         content.overwrite(self.a / name, "a.again")
         self.judge(name, content)
 

@@ -37,6 +37,13 @@ class ThroughForwarder:
         os.kill(self.forwarder.pid, signal.SIGSTOP)
         os.waitpid(self.forwarder.pid, os.WUNTRACED)
 
+    def rename_in_another_service(self, old, new):
+        """This process does not depend on the rename while that service lives."""
+        service = subprocess.Popen(["sh", "-c", 'mv "$0" "$1" && echo renamed && exec cat', old, new],
+                                   stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True)
+        self.addCleanup(service.communicate)
+        self.assertEqual(b"renamed\n", service.stdout.readline())
+
     def go_on(self):
         os.kill(self.forwarder.pid, signal.SIGCONT)
 
@@ -188,7 +195,7 @@ class CutOff(ThroughForwarder, testbed.Case):
         before = len(self.bed.log("node-a").read_text())
         self.cut()
         try:
-            os.rename(self.dir_a / "d" / "tmp", other / "final")
+            self.rename_in_another_service(self.dir_a / "d" / "tmp", other / "final")
             with workers.Team(60) as team:
                 team.go("fsync", told, waits)
                 (self.b / "d" / "by b").touch()  # waits until A is fenced

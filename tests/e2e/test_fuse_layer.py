@@ -292,7 +292,7 @@ class Ends(testbed.Case):
 
     def test_a_fenced_node_joins_again(self):
         """The mount and what is open in it go on; who has lost something hears so, once."""
-        point = self.bed.mount("paused")
+        point = self.bed.mount("paused", "-o", "on-loss=continue")
         (point / "f").write_bytes(b"x")
         kept = os.open(point / "f", os.O_RDONLY)
         os.fsync(kept)

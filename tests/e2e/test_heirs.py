@@ -147,7 +147,7 @@ class HeirsCutOff(test_cut_off.ThroughForwarder, testbed.Case):
             sync(self.a / path)
         serving, start = self.bed.serving("a"), len(self.bed.log("node-a").read_text())
         self.cut()
-        os.rename(self.a / "d" / "tmp", self.a / "d2" / "final")
+        self.rename_in_another_service(self.a / "d" / "tmp", self.a / "d2" / "final")
         (self.b / "d" / "by b").touch()  # waits until A is fenced
         self.go_on()
         self.bed.wait_for_log("a", "joined again", start)

@@ -42,9 +42,9 @@ for line in sys.stdin:
 class Program:
     """A process that executes lines of Python, and answers each with "ok" or the name of an errno."""
 
-    def __init__(self, directory, prefix=()):
+    def __init__(self, directory, prefix=(), new_session=True):
         self.process = subprocess.Popen([*prefix, sys.executable, "-c", INTERPRETER, directory], text=True,
-                                        stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+                                        stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=new_session)
 
     def begin(self, line):
         self.process.stdin.write(line + "\n")
@@ -76,8 +76,8 @@ class Fenced(ThroughForwarder, testbed.Case):
         self.addCleanup(self.go_on)
         self.dir_a.mkdir()
 
-    def program(self, setup="pass", prefix=(), directory=None):
-        program = Program(directory or self.dir_a, prefix)
+    def program(self, setup="pass", prefix=(), directory=None, new_session=True):
+        program = Program(directory or self.dir_a, prefix, new_session)
         self.addCleanup(program.end)
         self.addCleanup(self.go_on)
         self.assertEqual("ok", program(setup))
@@ -188,8 +188,9 @@ class LostLock(Fenced):
                                            f"preexec_fn=lambda: {lock})"))
         primary = self.program("fd = os.open('primary', RW); fcntl.flock(fd, SH); os.fsync(fd)")
         loser = self.program("fd = os.open('loser', RW); fcntl.flock(fd, EX); os.fsync(fd)")
+        script = self.program()
         self.partition()
-        self.assertEqual("ok", server("assert os.system('(flock 9; /bin/echo new >> by-job) 9< job') == 0"))
+        self.assertEqual("ok", script("assert os.system('(flock 9; /bin/echo new >> by-job) 9< job') == 0"))
         self.assertEqual(["ok", "ok"], [primary("os.write(fd, b'1')"), loser("put('contested', b'a')")])
         self.on_b("fcntl.lockf(os.open('posix', RW), SH); ofd_lock(os.open('ofd', RW)); put('contested', b'b'); "
                   "[fcntl.flock(os.open(name, RW), SH) for name in ('job', 'primary')]")
@@ -225,7 +226,8 @@ class LostLock(Fenced):
         self.bed.kill_serving("a")
         self.assertEqual("EIO", holder("os.unlink('journal')"))
         self.assertEqual("ok", holder("assert os.pread(journal, 99, 0) == b'standby'"))
-        self.assertEqual("ok", bystander("os.pwrite(own, b'!', 7); os.fsync(own)"))
+        self.assertEqual("EIO", bystander("os.pwrite(own, b'!', 7)"))  # B has changed the file
+        self.assertEqual("ok", bystander("own = os.open('journal', RW); os.pwrite(own, b'!', 7); os.fsync(own)"))
         self.assertEqual(b"standby!", (self.dir_b / "journal").read_bytes())
         self.assertEqual(b"0" * 4096, (self.dir_b / "mapped").read_bytes())
 
@@ -289,7 +291,7 @@ class LostLock(Fenced):
 class LostChanges(Fenced):
     def test_nothing_builds_on_them(self):
         self.expect_error("a", node_logs.FENCED_WITH_LOSS)
-        self.mount_a()
+        self.mount_a("-o", "on-loss=continue")  # by default, the program could change nothing at all
         names = ["tmp", "log", "tree/sub/file", "open"]
         program = self.program(f"os.makedirs('tree/sub'); os.mkdir('clean'); [put(n, b'old') for n in {names}]; "
                                "put('config', b'config'); put('untouched', b'old'); fd = os.open('open', RW)")

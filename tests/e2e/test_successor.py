@@ -396,27 +396,29 @@ class Supervised(testbed.Case):
         self.bed.umount("u")
 
     def test_one_that_cannot_help_dying_gives_its_epoch_up(self):
-        self.expect_error("a", node_logs.FENCED_WITH_LOSS)
-        synced, lost = (os.open(self.top / n, os.O_RDWR | os.O_CREAT) for n in ("synced", "lost"))
+        top = self.bed.mount("dying", "-o", "on-loss=continue") / self.top.name
+        self.expect_error("dying", node_logs.FENCED_WITH_LOSS)
+        synced, lost = (os.open(top / n, os.O_RDWR | os.O_CREAT) for n in ("synced", "lost"))
         os.write(synced, b"here")
         os.fsync(synced)
         for i in range(3):
             os.pwrite(lost, b"%d" % i, 0)
-            os.kill(self.bed.serving("a"), signal.SIGABRT)
-            self.assertFalse(os.path.exists(self.top / f"absent {i}"))
-        self.assertIn("gives_up_epoch=true", self.bed.log("node-a").read_text())
+            os.kill(self.bed.serving("dying"), signal.SIGABRT)
+            self.assertFalse(os.path.exists(top / f"absent {i}"))
+        self.assertIn("gives_up_epoch=true", self.bed.log("node-dying").read_text())
         self.assertEqual(b"here", os.pread(synced, 10, 0))
         os.fsync(synced)
         with self.assertRaises(OSError) as caught:
             os.fsync(lost)
         self.assertEqual(errno.EIO, caught.exception.errno)
         self.assertRaisesRegex(OSError, "Input/output", os.pwrite, lost, b"fails", 0)
-        with open(self.top / "lost", "r+b", buffering=0) as reopened:
+        with open(top / "lost", "r+b", buffering=0) as reopened:
             reopened.write(b"works")
             os.fsync(reopened)
         self.assertEqual(b"works", os.pread(lost, 10, 0))
         os.close(synced)
         os.close(lost)
+        self.bed.umount("dying")
 
 
 if __name__ == "__main__":

@@ -349,7 +349,7 @@ class Backup(ChangeCase):
 class Rejoin(Fenced, CtlCase):
     def test_unsynced_changes_do_not_reach_a_volume_that_was_closed_or_rolled_back(self):
         self.expect_error("a", node_logs.FENCED_WITH_LOSS)
-        self.mount_a()
+        self.mount_a("-o", "on-loss=continue")  # by default, every change of the program would get EIO
         for name in "closed", "rolled":
             self.ctl("volume", "create", self.dir_b / name)
             self.addCleanup(self.ctl, "volume", "remove", self.dir_b / name, "--yes", "--force")

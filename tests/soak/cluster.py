@@ -51,7 +51,7 @@ class Cluster(netbed.NetBed):
                 self._start_link(node, member)
             argv = self.mount_argv(node, "--foreground", "--start-timeout", f"{STUCK_S}s",
                                    "--longest-request", f"{LONGEST_REQUEST_S}s",
-                                   *(("-o", options) if options else ()), device=self.paths[node].device)
+                                   "-o", options, device=self.paths[node].device)
             argv[argv.index("--etcd") + 1] = ",".join(f"{self.subnet}.1:{self._link_ports[node, i]}" for i in MEMBERS)
             self.mount_by(node, self.piped_logs[node].wrap(argv))
 

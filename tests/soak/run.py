@@ -89,7 +89,8 @@ class Soak:
         self.pids = {}
 
     def run(self):
-        self.bed.start(self.args.overwrite, self.args.options)
+        # The clients carry on after a loss, and check what it has cost each file.
+        self.bed.start(self.args.overwrite, ",".join(filter(None, ("on-loss=continue", self.args.options))))
         self.audit = Audit(self.state)
         self.create_files()
         for worker in self.workers:
@@ -150,7 +151,7 @@ def parse_arguments():
     parser.add_argument("--faults", type=lambda text: list(filter(None, text.split(","))), default=faults.NAMES,
                         help=f"only these, separated by commas: {', '.join(faults.NAMES)}")
     parser.add_argument("--overwrite", choices=("redirect", "in-place"), default="redirect")
-    parser.add_argument("--options", default="", help="mount options, such as lost-locks=eio")
+    parser.add_argument("--options", default="", help="further mount options, such as lost-locks=eio")
     parser.add_argument("--pause", type=float, default=0.15, metavar="SECONDS",
                         help="an editor's mean pause between operations (default: %(default)s)")
     parser.add_argument("--keep", action="store_true", help="keep the logs of a run without violations too")

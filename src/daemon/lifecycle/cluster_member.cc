@@ -37,6 +37,7 @@ NodeConfig node_settings(const Config& config) {
   node.locks.in_place_grace = cluster::deadline_margin(config.ttl) + config.longest_request;
   node.fs.sync = config.mount.sync;
   node.fs.stop_lock_holders = config.lost_locks != fuse::LostLocks::kReport;
+  node.fs.refuse_dependents = config.on_loss != Config::OnLoss::kContinue;
   node.fs.direct_rdwr = config.direct_rdwr;
   node.fs.relatime = config.mount.relatime();
   node.fs.dirty_bytes = config.caches().dirty_bytes;

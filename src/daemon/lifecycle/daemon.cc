@@ -85,9 +85,8 @@ Result<void> Daemon::start_session() {
     d_.frontend.pages_are_stale(stale_pages_);
     d_.handover.seal(node, stale_pages_);  // only the new journal records the next request
   }
-  const bool paused = d_.state.must_fail() || node.losses().locks > 0 ||
-                      !node.fs().lost_locks().empty() ||
-                      (!node.losses().files.empty() && !node.fs().locked_handles().empty());
+  const bool new_epoch = resumed && node.generation() == 0;
+  const bool paused = d_.state.must_fail() || new_epoch || !node.fs().lost_locks().empty();
   if (paused) {
     d_.frontend.pause();
     d_.frontend.forget_filesystem();
@@ -167,7 +166,7 @@ void Daemon::resume_session() {
 }
 
 void Daemon::note_loss() {
-  if (d_.config.fail_on_loss) fail_mount();
+  if (d_.config.on_loss == Config::OnLoss::kFail) fail_mount();
 }
 
 void Daemon::fail_mount() {

@@ -524,7 +524,7 @@ TEST_F(Lifecycle, AFailureAfterALossSurvivesARestart) {
   const std::string failed = "this mount has lost changes or locks";
   run(
       [this] {
-        Host& first = mount("a", {.fail_on_loss = true});
+        Host& first = mount("a", {.on_loss = Config::OnLoss::kFail});
         first.handover.losses()->record(1);
         first.await_phase(Phase::kFailed);
         await([this] { return !is_member("a"); });

@@ -17,7 +17,7 @@ namespace {
 constexpr Nanos kDay = std::chrono::hours(24);
 constexpr std::array<std::string_view, 4> kLevels{"debug", "info", "warn", "error"};
 constexpr std::array<std::string_view, 3> kLostLockActions{"kill", "eio", "report"};
-constexpr std::array<std::string_view, 2> kLossActions{"continue", "fail"};
+constexpr std::array<std::string_view, 3> kLossActions{"refuse", "continue", "fail"};
 
 std::string show_switch(bool on) { return on ? "true" : "false"; }
 std::string show_duration(Nanos duration) {
@@ -205,9 +205,9 @@ std::vector<OptionSpec> service_options() {
       {"lost-locks", choice("ACTION", &Config::lost_locks, kLostLockActions),
        "For the holders of a lock that is lost in a fence: kill (the default), eio (their changes "
        "fail) or report (one error on the lock's descriptor)"},
-      {"on-loss", choice("ACTION", &Config::fail_on_loss, kLossActions),
-       "After a loss of changes or locks: continue (the default), or fail all calls until the next "
-       "mount"},
+      {"on-loss", choice("ACTION", &Config::on_loss, kLossActions),
+       "After a loss in a fence: refuse the changes that may depend on it (the default), continue, "
+       "or fail all calls until the next mount"},
       {"rejoin", on_off(&Config::rejoin),
        "Join again after a fence (the default); otherwise fail all calls until the next mount"},
       {"discard", on_off(&Config::discard), "Discard free space on the device, in units of 4 MiB"},

@@ -11,6 +11,12 @@ constexpr std::size_t kMaxAuthors = 128;
 
 }  // namespace
 
+ProcessRef stand_in_for(const ProcessRef& process) {
+  if (!has_service(process)) return nullptr;
+  return std::make_shared<Process>(
+      Process{.session = process->session, .principal = on_behalf_of(process)});
+}
+
 // The kernel gives an orphan to one of its ancestors, and forgets its real parent.
 bool may_descend(const ProcessRef& process, const ProcessRef& ancestor,
                  const std::set<std::int32_t>& parents) {
@@ -66,8 +72,21 @@ void Authors::add(const ProcessRef& process, Time first, Time last) {
   merge(process, first, last);
   if (all_.size() <= kMaxAuthors) return;
   // Threads that were new may have turned out to be of one process. The excess is unidentified.
+  std::map<std::int32_t, ProcessRef> sessions;
+  const auto whole_session = [&](const ProcessRef& member) -> ProcessRef {
+    if (!has_service(member)) return nullptr;
+    const bool fits = sessions.size() < kMaxAuthors / 4 || sessions.contains(*member->session);
+    ProcessRef& known = sessions[fits ? *member->session : kEverySession];
+    if (known) return known;
+    const ProcessRef& origin = on_behalf_of(member);
+    Process whole{.session = member->session,
+                  .relative = is_identified(origin) ? origin : origin->relative};
+    if (!fits) whole = {.session = std::make_shared<std::int32_t>(kEverySession)};
+    return known = std::make_shared<Process>(std::move(whole));
+  };
   for (const Author& author : std::exchange(all_, {}))
-    merge(all_.size() < kMaxAuthors / 2 ? author.process : nullptr, author.first, author.last);
+    merge(all_.size() < kMaxAuthors / 2 ? author.process : whole_session(author.process),
+          author.first, author.last);
 }
 
 void Authors::add(const Authors& others) {

@@ -1,5 +1,5 @@
 // What a mount knows of the processes that use it, so that a fence affects only those that rely on
-// a lost lock (docs/architecture/rejoin.md).
+// a lost lock or change (docs/architecture/rejoin.md).
 #pragma once
 
 #include <cstdint>
@@ -8,6 +8,7 @@
 #include <optional>
 #include <set>
 #include <span>
+#include <string>
 #include <vector>
 
 #include "fs/durability/losses.h"
@@ -20,17 +21,36 @@ struct ProcessId {
   friend auto operator<=>(const ProcessId&, const ProcessId&) = default;
 };
 
+using ProcessRef = std::shared_ptr<const Process>;  // null: unidentified
+
+inline constexpr std::int32_t kInvisibleSession = -1;  // all outside the daemon's pid namespace
+inline constexpr std::int32_t kEverySession = -2;
+
 struct Process {
   struct Member {
     ProcessId id;
     std::uint64_t cgroup = 0;
     bool may_be_orphan = false;  // the next member may have adopted it
+    std::int32_t session = 0;
   };
   // The process itself, then its ancestors. Empty while it is unidentified.
   std::vector<Member> lineage;
+  bool has_own_cgroup = false;  // neither that of the init process nor that of the daemon
+  std::string command;
+  // Known even if the process exits before its lookup. Null: it works for others.
+  std::shared_ptr<const std::int32_t> session;
+  ProcessRef relative;   // while it is unidentified: another process of the session, if any
+  ProcessRef principal;  // see stand_in_for()
 };
-using ProcessRef = std::shared_ptr<const Process>;  // null: unidentified
 
+// An unidentified author that belongs to the service of the process.
+ProcessRef stand_in_for(const ProcessRef& process);
+inline const ProcessRef& on_behalf_of(const ProcessRef& process) {
+  return process && process->principal ? process->principal : process;
+}
+inline bool has_service(const ProcessRef& process) {
+  return process && on_behalf_of(process)->session;
+}
 inline bool is_identified(const ProcessRef& process) {
   return process && !process->lineage.empty();
 }
@@ -58,6 +78,8 @@ bool is_posix_owner(const LockedHandle::Owner& owner, std::span<const ProcessDes
 std::vector<ProcessDescriptor> holders_of(std::span<const LockedHandle::Owner> owners,
                                           std::span<const ProcessDescriptor> sharers);
 
+class Dependents;
+
 // The host's processes. fuse::ProcessTable and the simulator implement it.
 class Processes {
  public:
@@ -66,10 +88,20 @@ class Processes {
   virtual ProcessRef identify(std::int32_t thread) = 0;
   // Blocks until that has happened or failed, at most until `patience` after the lookup began.
   virtual void await(const ProcessRef& process, Nanos patience) = 0;
+  // Blocks briefly if the thread is new and its lookup is worth the wait.
+  virtual void await_newcomer(std::int32_t) {}
+  virtual void forget_threads() {}                  // identify() looks each one up again
+  virtual bool has_exited(ProcessId id) const = 0;  // does not block
+  virtual std::vector<ProcessRef> all() = 0;        // empty if they cannot be read; blocks
+  virtual Dependents& dependents() = 0;             // they outlive epochs
+  // The authors of what an earlier serving process has left uncommitted are among these.
+  virtual std::vector<ProcessRef> earlier_writers() const { return {}; }
+  virtual void forget_earlier_writers() {}
   // Blocks. The session must be running, but may be paused.
   virtual DescriptorsByHandle descriptors(const std::map<Handle, Ino>& handles) = 0;
 
   static constexpr Nanos kRejoinPatience = std::chrono::seconds(3);
+  static constexpr Nanos kRequestPatience = std::chrono::milliseconds(100);
 };
 
 // The processes whose changes one unit of uncommitted work contains.

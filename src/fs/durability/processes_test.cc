@@ -39,5 +39,21 @@ TEST(Processes, ThreadsAreOneAuthorAndTooManyAuthorsAreUnidentified) {
   EXPECT_TRUE(rest.first == Time(Nanos(65)) && rest.last == Time(Nanos(129)));
 }
 
+TEST(Processes, TooManyAuthorsKeepTheirSessions) {
+  const auto sessions_of_excess = [](int sessions) {
+    Authors authors;
+    for (int i = 0; i <= 128; ++i) {
+      const Process process{.session = std::make_shared<std::int32_t>(100 + i % sessions)};
+      authors.add(std::make_shared<Process>(process), Time(Nanos(i)), Time(Nanos(i)));
+    }
+    std::set<std::int32_t> found;
+    for (const Authors::Author& author : authors.all().subspan(64))
+      found.insert(*author.process->session);
+    return found;
+  };
+  EXPECT_EQ(sessions_of_excess(2), (std::set{100, 101}));
+  EXPECT_TRUE(sessions_of_excess(129).contains(kEverySession));
+}
+
 }  // namespace
 }  // namespace etcfs::fs

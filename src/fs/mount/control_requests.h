@@ -13,6 +13,7 @@
 #include "fs/advisory/lock_report.h"
 #include "fs/data/mover.h"
 #include "fs/data/syncer.h"
+#include "fs/durability/dependents.h"
 #include "fs/durability/sync_request.h"
 #include "input/values.h"
 
@@ -26,6 +27,7 @@ class ControlRequests {
     Advisory& advisory;
     Mover& mover;
     Syncer& syncer;
+    Processes* processes;  // may be null
   };
   explicit ControlRequests(const Deps& deps) : d_(deps) {}
 
@@ -64,6 +66,7 @@ class ControlRequests {
   std::string accept_loss() {
     const std::vector<Discarded> files = d_.opens.discarded().all();
     for (const Discarded& file : files) d_.opens.accept_loss(file.ino);
+    if (d_.processes) d_.processes->dependents().clear();
     ETCFS_LOG_INFO("an administrator has accepted the lost changes",
                    log::field("files", files.size()));
     return std::to_string(files.size());

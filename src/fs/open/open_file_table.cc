@@ -41,6 +41,7 @@ Handle OpenFileTable::open(Ino ino, int flags, bool directory, bool direct) {
       handles_[handle] = {.ino = ino, .flags = flags, .directory = directory, .direct = direct};
   file.errors_seen = info.write_errors - unreported;
   if (const auto* request = RequestContext::current()) file.opener = request->caller();
+  if (may_map_writable(flags)) file.opener_process = RequestContext::current_author();
   file.opened = info.handles == 1 ? info.since : rt::now();
   journal(handle, file);
   if (unreported != 0 && writes(flags) && is_incomplete(ino)) fail(handle, file);
@@ -62,6 +63,8 @@ void OpenFileTable::adopt(const OpenDescriptor& o) {
   file.holders_pending = o.holders_pending;
   file.opener = o.opener;
   file.opened = o.opened;
+  file.opener_process = o.opener_process;
+  file.outdated = o.outdated;
   file.failed = o.failed;
   file.new_failure = o.new_failure;
   if (o.failed || (o.stops_holders && !o.holders_pending)) refuse_mappings(file);
@@ -126,6 +129,12 @@ void OpenFileTable::note_written(Ino ino) {
 KernelSize* OpenFileTable::kernel_size(Ino ino) {
   OpenInfo* open = find(inodes_, ino);
   return open ? &open->kernel_size : nullptr;
+}
+
+ProcessRef OpenFileTable::mapper_of(Handle handle) {
+  OpenFile* open = find(handles_, handle);
+  if (open && !open->mapper) open->mapper = stand_in_for(open->opener_process);
+  return open ? open->mapper : nullptr;
 }
 
 bool OpenFileTable::add_lock_owner(Handle handle, std::uint64_t owner) {
@@ -214,6 +223,18 @@ Result<void> OpenFileTable::check_change(Ino ino, Handle handle) {
   return Reason::kIo;
 }
 
+void OpenFileTable::note_outdated(Handle handle) {
+  OpenFile& file = handles_.at(handle);
+  file.outdated = true;
+  if (!(file.flags & O_APPEND)) file.new_failure = true;
+  journal(handle, file);
+}
+
+Result<void> OpenFileTable::check_overwrite(Handle handle) const {
+  const OpenFile* open = file(handle);
+  return open && open->outdated && !open->failed ? Result<void>(Reason::kIo) : Result<void>();
+}
+
 Result<void> OpenFileTable::check_complete(Ino ino) {
   if (!is_incomplete(ino)) return {};
   ETCFS_LOG_WARN(
@@ -240,10 +261,15 @@ void OpenFileTable::accept_abandoned(Ino ino) {
   if (discarded_.take(ino, Discarded::kAbandoned)) discarded_.take(ino, Discarded::kIncomplete);
 }
 
-void OpenFileTable::discard_refused_pages() {
-  if (!d_.losses) return;
-  for (const Ino ino : d_.losses->take_files_with_refused_pages())
-    note_discarded({ino, Ino(ino.family(), 0)});
+std::vector<ProcessRef> OpenFileTable::discard_refused_pages() {
+  std::vector<ProcessRef> mappers;
+  if (!d_.losses) return mappers;
+  const std::set<Ino> files = d_.losses->take_files_with_refused_pages();
+  for (const Ino ino : files) note_discarded({ino, Ino(ino.family(), 0)});
+  for (const auto& [handle, file] : handles_)
+    if (may_map_writable(file.flags) && files.contains(file.ino))
+      mappers.push_back(mapper_of(handle));
+  return mappers;
 }
 
 bool OpenFileTable::refuses_mapped_pages(Ino ino) const {
@@ -357,8 +383,10 @@ OpenDescriptor OpenFileTable::descriptor_of(Handle handle, const OpenFile& file)
           .stops_holders = file.stops_holders,
           .holders_pending = file.holders_pending,
           .new_failure = file.new_failure,
+          .outdated = file.outdated,
           .opener = file.opener,
-          .opened = file.opened};
+          .opened = file.opened,
+          .opener_process = file.opener_process};
 }
 
 void OpenFileTable::journal(Handle handle, OpenFile& file) {

@@ -39,6 +39,7 @@ struct OpenFile {
   bool unlocked = false;  // its advisory locks ended with an epoch, which it has yet to report
   bool failed = false;    // it has lost data or a lock, and changes nothing any more
   bool stops_holders = false, holders_pending = false, new_failure = false;  // see OpenDescriptor
+  bool outdated = false;                                                     // see OpenDescriptor
   bool refuses_mappings = false;
   bool unchecked_lock = false;  // see OpenFileTable::set_lock_unchecked()
   // They have locked through it and have not closed it since.
@@ -46,7 +47,8 @@ struct OpenFile {
   std::vector<LockedHandle::Owner> lost_owners;  // with stops_holders; empty: unknown
   std::int32_t opener = 0;                       // a thread; 0: unknown
   Time opened{};
-  ProcessRef opener_process;  // looked up at the first lock request
+  ProcessRef opener_process;  // for O_RDWR; otherwise looked up at the first lock request
+  ProcessRef mapper;          // see OpenFileTable::mapper_of()
   Kept kept;
 };
 
@@ -161,6 +163,8 @@ class OpenFileTable {
   void set_opener(Handle handle, const ProcessRef& process) {
     handles_.at(handle).opener_process = process;
   }
+  // The author of the handle's mapped pages, which any process with the mapping may have changed.
+  ProcessRef mapper_of(Handle handle);
   bool add_lock_owner(Handle handle, std::uint64_t owner);  // true: it is new to the handle
   void remove_lock_owner(Handle handle, std::uint64_t owner);
   // Up to `most` of the file's other handles that have the owner.
@@ -193,12 +197,16 @@ class OpenFileTable {
   DiscardedFiles& discarded() { return discarded_; }
   // For a change of a file's data. kIo if it would build on a loss.
   Result<void> check_change(Ino ino, Handle handle);
+  // Another node has changed the file during a fence. From now on, the handle can only append.
+  void note_outdated(Handle handle);
+  Result<void> check_overwrite(Handle handle) const;
   // kIo if the file or directory must not get a new name.
   Result<void> check_complete(Ino ino);
   // For a call that destroys data under a name. kIo once if the file has lost its new name.
   Result<void> check_placed(Ino ino);
-  // Marks the files whose mapped pages were refused because of the fence.
-  void discard_refused_pages();
+  // Marks the files whose mapped pages were refused because of the fence, and returns who may have
+  // changed those pages.
+  std::vector<ProcessRef> discard_refused_pages();
   // A writeback of mapped pages does not say through which descriptor they were mapped.
   bool refuses_mapped_pages(Ino ino) const;
 

@@ -11,6 +11,7 @@
 #include "fs/advisory/local_locks.h"
 #include "fs/file/buffer/uncommitted_writes.h"
 #include "fs/legacy.h"
+#include "fs/rejoin/exclusive_names.h"
 #include "meta/commit_stream.h"
 
 namespace etcfs::fs {
@@ -31,6 +32,7 @@ struct EndedEpoch {
   Legacy legacy;
   bool locks_known = true;  // false: the journal had no room for all of them
   LockOrigins lock_origins;
+  std::vector<ExclusiveName> exclusive_names;
 
   // The acknowledged changes that may not have committed.
   std::vector<meta::KeptStep> steps;

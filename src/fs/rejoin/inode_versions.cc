@@ -58,23 +58,40 @@ bool InodeVersions::unchanged(const InodeRef& inode) {
 Result<bool> InodeVersions::data_unchanged(const InodeState& file) {
   Known& known = known_[file.ino];
   if (known.data_checked || !known.stored) return true;  // the latter: this node has created it
-  if (file.rec().external_extents) {
-    const std::string prefix = d_.keys.extents_of(file.ino);
+  ETCFS_TRY(const bool changed, data_changed(file.ino, file.rec()));
+  return known.data_checked = !changed;
+}
+
+Result<bool> InodeVersions::data_changed(Ino ino, const meta::Inode& record) {
+  const VolumeId volume = record.volume;
+  if (record.external_extents) {
+    const std::string prefix = d_.keys.extents_of(ino);
     ETCFS_TRY(const auto changed, d_.reader.range({.key = prefix,
                                                    .end = meta::prefix_end(prefix),
                                                    .keys_only = true,
                                                    .since = Revision{epoch_end_.v + 1}}));
-    if (!changed.kvs.empty()) return false;
+    if (!changed.kvs.empty()) return true;
   }
   // An overwrite in place commits the times at the latest when the writer releases
   // its lock. A writer that died has not done so.
-  ETCFS_TRY(const bool in_place, was_ever_in_place(file.rec().volume));
-  if (in_place) {
-    ETCFS_TRY(const bool ended, another_epoch_has_ended());
-    ETCFS_TRY(const bool locked, ended ? others_may_have_locked(file.ino) : false);
-    if (locked) return false;
-  }
-  return known.data_checked = true;
+  ETCFS_TRY(const bool in_place, was_ever_in_place(volume));
+  ETCFS_TRY(const bool ended, in_place ? another_epoch_has_ended() : false);
+  return ended ? others_may_have_locked(ino) : false;
+}
+
+Result<bool> InodeVersions::name_taken(Ino directory, std::string_view name, Ino ino) {
+  const auto leads_to_it = [ino](const meta::RangeReply& reply) {
+    if (reply.kvs.empty()) return false;
+    const auto entry = meta::decode_dirent(reply.kvs[0].value);
+    return entry && entry->ino == ino;
+  };
+  const meta::RangeOp entry{.key = d_.keys.dirent(directory, name)};
+  ETCFS_TRY(const meta::RangeReply now, d_.reader.range(entry));
+  if (now.kvs.empty() || now.kvs[0].mod_revision <= epoch_end_ || leads_to_it(now)) return false;
+  if (epoch_end_ == Revision{}) return true;
+  const auto then = d_.kv.range(entry, epoch_end_, rt::now() + kHistoryTimeout);
+  if (!then) return ends_rejoin(then.error()) ? Result<bool>(then.error()) : true;
+  return leads_to_it(*then);
 }
 
 Result<bool> InodeVersions::record_unchanged(Ino ino) {

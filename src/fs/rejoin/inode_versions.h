@@ -49,6 +49,10 @@ class InodeVersions {
   // Covers what the record does not show: extents in other keys, and overwrites in place. The
   // caller pins the file. Blocks.
   Result<bool> data_unchanged(const InodeState& file);
+  // The same question, without a pin and without remembering the answer.
+  Result<bool> data_changed(Ino ino, const meta::Inode& record);
+  // Whether the name led to `ino` at the end of the epoch, and leads to another inode now. Blocks.
+  Result<bool> name_taken(Ino directory, std::string_view name, Ino ino);
   // Whether the stored record is, or is missing, as at the end of the epoch. Blocks.
   Result<bool> record_unchanged(Ino ino);
   // False only if no other node has had the file's exclusive lock. Blocks.

@@ -79,8 +79,10 @@ Result<void> LockReclaimer::reclaim_created(Ino ino) {
   return {};
 }
 
-void LockReclaimer::give_up_created() {
-  for (const Ino ino : std::exchange(awaited_, {})) conclude(ino, files_.at(ino));
+bool LockReclaimer::give_up_created(Ino ino) {
+  if (awaited_.erase(ino) == 0) return false;
+  conclude(ino, files_.at(ino));
+  return true;
 }
 
 Result<void> LockReclaimer::reclaim(Ino ino, File& file) {
@@ -119,7 +121,7 @@ void LockReclaimer::conclude(Ino ino, const File& file) {
 }
 
 LockReclaimer::Owners LockReclaimer::finish() {
-  give_up_created();
+  while (!awaited_.empty()) give_up_created(*awaited_.begin());
   for (const auto& [ino, file] : files_) {
     for (const LockRequest& lock : file.claim.released)
       d_.advisory.drop_owner(ino, lock.kind, lock.owner);

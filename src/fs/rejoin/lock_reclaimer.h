@@ -28,7 +28,7 @@ class LockReclaimer {
   // Covers all files but those that an uncommitted step creates.
   Result<void> reclaim_existing(const std::set<Ino>& created);
   Result<void> reclaim_created(Ino ino);  // right after its creation was repeated
-  void give_up_created();                 // no further creation will be repeated
+  bool give_up_created(Ino ino);          // it will not be repeated; false if that costs no lock
   // The locks that have turned out to lack a proof since the last call.
   std::vector<UnprovenLock> take_unproven() { return std::exchange(unproven_, {}); }
   // Unlocks the released locks again. Returns the owners whose held locks are lost.

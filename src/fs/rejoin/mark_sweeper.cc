@@ -1,9 +1,11 @@
 #include "fs/rejoin/mark_sweeper.h"
 
+#include "fs/durability/dependents.h"
+
 namespace etcfs::fs {
 namespace {
 
-constexpr Nanos kMarkSweepInterval = 1s;
+constexpr Nanos kMarkSweepInterval = 1s, kBarSweepInterval = 10s;
 constexpr std::size_t kMarksPerSweep = 32;
 
 }  // namespace
@@ -15,7 +17,15 @@ void MarkSweeper::run() {
     // An open file without a name may still be linked.
     for (const Ino ino : marked)
       if (!d_.opens.open_by_user(ino) && is_deleted(ino)) d_.opens.accept_loss(ino);
+    sweep_bars();
   }
+}
+
+void MarkSweeper::sweep_bars() {
+  if (!d_.processes || d_.processes->dependents().empty() || rt::now() < next_bar_sweep_) return;
+  const std::vector<ProcessRef> all = d_.processes->all();
+  if (!all.empty()) d_.processes->dependents().sweep(all);
+  next_bar_sweep_ = rt::now() + kBarSweepInterval;
 }
 
 bool MarkSweeper::is_deleted(Ino ino) const {

@@ -1,5 +1,6 @@
 // MarkSweeper ends the marks of discarded changes on inodes that no longer exist. Nothing tells
 // this node that another one has deleted a file, so it reads the records, without taking a lock.
+// It also ends the bars of services that no longer exist.
 #pragma once
 
 #include "fs/open/open_file_table.h"
@@ -15,6 +16,7 @@ class MarkSweeper {
     Lifecycle& lifecycle;
     const RecordReader& reader;
     OpenFileTable& opens;
+    Processes* processes;  // may be null
   };
   explicit MarkSweeper(const Deps& deps) : d_(deps) {}
 
@@ -22,8 +24,10 @@ class MarkSweeper {
 
  private:
   bool is_deleted(Ino ino) const;
+  void sweep_bars();
 
   const Deps d_;
+  Time next_bar_sweep_{};
 };
 
 }  // namespace etcfs::fs

@@ -3,6 +3,7 @@
 #include <algorithm>
 
 #include "base/log.h"
+#include "fs/lifecycle/fanout.h"
 #include "meta/schema/volume_keys.h"
 
 namespace etcfs::fs {
@@ -21,10 +22,6 @@ void log_lost_locks(const EndedEpoch& ended, LockReclaimer::Owners lost) {
     if (lost.erase({held.ino, held.lock.owner}) > 0 && ++lines <= kMaxLines)
       ETCFS_LOG_WARN("lost an advisory lock", log::field("pid", held.lock.pid),
                      log::field("ino", held.ino.v), log::field("path", ended.path_of(held.ino)));
-}
-
-bool is_forwarded(const UncommittedWrite& write) {
-  return write.kind == UncommittedWrite::Kind::kForwarded;
 }
 
 // Whether programs cannot tell the two records apart.
@@ -52,23 +49,6 @@ void erase_invisible(std::vector<TreeChange>& changes, const InodeVersions& vers
   changes = std::move(visible);
 }
 
-bool destroys_data(const UncommittedWrite& write) {
-  if (write.allocation) return write.allocation->what != Allocation::What::kReserve;
-  return write.clears || (write.file.cut != UINT64_MAX && write.file.segments.empty());
-}
-
-Time first_change(const UncommittedWrite& write) {
-  Time first = write.since;
-  for (const Authors::Author& author : write.authors.all()) first = std::min(first, author.first);
-  return first;
-}
-
-Time last_change(const UncommittedWrite& write) {
-  Time last{};
-  for (const Authors::Author& author : write.authors.all()) last = std::max(last, author.last);
-  return last;
-}
-
 // The name that the change takes from the inode by moving, replacing or removing it. Null if none.
 const TreeChange::EntryChange* entry_taken_from(const TreeChange& change,
                                                 const TreeChange::InodeChange& inode) {
@@ -94,7 +74,7 @@ Rejoin::Rejoin(const Deps& deps, const EndedEpoch& ended)
       ended_(ended),
       versions_(deps.versions, ended.end.value_or(EndedEpoch::End{}).revision),
       locks_(deps.locks, ended, versions_),
-      coverage_(deps.processes, deps.opens) {
+      plan_({deps.processes, deps.refuse_dependents, deps.opens, locks_}) {
   const StepNo committed = ended.end.value_or(EndedEpoch::End{}).committed;
   for (const meta::KeptStep& kept : ended.steps) {
     if (kept.number <= committed) continue;
@@ -145,10 +125,16 @@ Result<RejoinLosses> Rejoin::run() {
 
   erase_invisible(changes_, versions_);
   ETCFS_CHECK(locks_.reclaim_existing(created_));
-  if (ended_.released && ended_.locks_known)
+  d_.foreign.begin(versions_);
+  for (const Ino ino : created_) d_.foreign.note_created_here(ino);
+  ETCFS_TRY(const std::set<Ino> outdated, find_outdated_files());
+  ETCFS_CHECK(find_taken_names());
+  if (ended_.released && ended_.locks_known) {
+    ETCFS_CHECK(find_conflicts(existing));
     ETCFS_CHECK(replay());
-  else
+  } else {
     discard_all();
+  }
   // A file whose writeback fails stays dirty, and its descriptors report that.
   if (const auto written = d_.io.sync_all(); !written && ends_rejoin(written.error()))
     return written.error();
@@ -158,45 +144,88 @@ Result<RejoinLosses> Rejoin::run() {
 
   // A later write must not leave a gap where one that another node was executing is missing.
   for (const Effect& effect : ended_.legacy.effects)
-    if (const Ino file = effect.written_elsewhere(); file != Ino{}) note_lost(file, true);
+    if (const Ino file = effect.written_elsewhere(); file != Ino{}) omitted_.lose(file, true);
   mark_lost_files();
-  if (!lost_.empty()) d_.stopper.mark_locks_unchecked();
+  mark_outdated_handles(outdated);
+  const std::set<Ino>& lost = omitted_.lost;
+  if (!lost.empty()) d_.stopper.mark_locks_unchecked();
+  d_.stopper.bar_all_dependents();
   // A request that was executed but not answered gets its result only if that still stands.
   for (const Effect& effect : ended_.legacy.effects) {
-    if (lost_.contains(effect.ino) || effect.is_forwarded())
+    if (lost.contains(effect.ino) || effect.is_forwarded())
       d_.reply_cache.disown({effect});
     else
       d_.reply_cache.inherit({effect});
   }
-  std::erase_if(changed, [this](Ino ino) { return lost_.contains(ino) || skipped_.contains(ino); });
-  return RejoinLosses{.files = {lost_.begin(), lost_.end()},
+  std::erase_if(changed,
+                [&](Ino ino) { return lost.contains(ino) || omitted_.skipped.contains(ino); });
+  return RejoinLosses{.files = {lost.begin(), lost.end()},
                       .locks = report_lost_locks(unlocked),
                       .repeated_files = changed.size(),
                       .kept_names = kept_names_};
 }
 
-// Changes of names stop at the first loss, as they would at a crash. Changes of one file have no
-// order across files, and go on unless they may have been made under a lock that is lost.
+Result<void> Rejoin::find_conflicts(const std::vector<Ino>& existing) {
+  bool logged = false;
+  return for_each_inode(d_.locks.lifecycle, existing, [&](Ino ino) -> Result<void> {
+    ETCFS_TRY(const bool changed, d_.foreign.is_changed(ino));
+    if (changed) plan_.add_conflict(ino);
+    if (changed && !std::exchange(logged, true)) log_first_conflict(ino, Reason::kExists);
+    return {};
+  });
+}
+
+// Such a creation is as good as discarded.
+Result<void> Rejoin::find_taken_names() {
+  constexpr std::size_t kNamesAtOnce = 64;
+  const std::vector<ExclusiveName>& names = ended_.exclusive_names;
+  std::vector<bool> taken(names.size());
+  const auto check = [&](std::size_t i) -> Result<void> {
+    ETCFS_TRY(taken[i], versions_.name_taken(names[i].directory, names[i].name, names[i].ino));
+    return {};
+  };
+  ETCFS_CHECK(try_fan_out(d_.locks.lifecycle.fibers(), names.size(), kNamesAtOnce, check));
+  for (std::size_t i = 0; i < names.size(); ++i) {
+    const ExclusiveName& name = names[i];
+    if (!taken[i]) {
+      d_.exclusive_names.add(name);
+      continue;
+    }
+    ETCFS_LOG_WARN("another node has replaced a name that may be a lock of this node",
+                   log::field("directory", name.directory.v), log::field("name", name.name));
+    Authors creator;
+    creator.add(name.creator, name.created, name.created);
+    plan_.add_loss(creator, name.created);
+    d_.stopper.note_discarded(creator);
+  }
+  return {};
+}
+
+Result<std::set<Ino>> Rejoin::find_outdated_files() {
+  std::set<Ino> files;
+  for (const auto& [handle, file] : d_.opens.handles())
+    if (d_.refuse_dependents && writes(file.flags) && !file.failed && !file.outdated)
+      files.insert(file.ino);
+  return d_.foreign.select_changed({files.begin(), files.end()});
+}
+
 Result<void> Rejoin::replay() {
-  for (const TreeChange& change : changes_) {
+  for (; next_change_ < changes_.size(); ++next_change_) {
+    const TreeChange& change = changes_[next_change_];
     ETCFS_CHECK(replay_writes(change.step));
     if (change.forwarded) {
       skip(change);
       continue;
     }
-    update_coverage();
-    // A writeback's step has the times of its data, which bring their own if they are repeated.
-    const TreeChange::InodeChange& first = change.inodes.front();
-    if (change.authors.all().empty() && change.concerns_one_file() && first.record &&
-        covered_data_.contains(first.ino))
-      continue;
-    if (is_covered(change) || (follows_loss(change.at) && !change.concerns_one_file())) {
+    update_plan();
+    if (plan_.is_writeback_of_lost_data(change)) continue;
+    if (plan_.discards(change, omitted_)) {
       discard(change);
       continue;
     }
     const Result<void> done = replay_change(change);
     if (!done && ends_rejoin(done.error())) return done;
-    if (!done && lost_.empty()) log_first_conflict(first.ino, done.error());
+    if (!done && omitted_.lost.empty()) log_first_conflict(change.inodes.front().ino, done.error());
     if (!done) discard(change);
   }
   ETCFS_CHECK(replay_writes(StepNo{}));
@@ -205,54 +234,12 @@ Result<void> Rejoin::replay() {
   return {};
 }
 
-// Data waits in the buffer, so a covered write can be older than the steps that precede it here.
-void Rejoin::update_coverage() {
-  if (!lost_.empty()) locks_.give_up_created();
-  const std::vector<UnprovenLock> unproven = locks_.take_unproven();
-  if (unproven.empty()) return;
-  coverage_.add(unproven);
-  for (const UncommittedWrite* write : std::span(writes_).subspan(next_write_)) {
-    if (!coverage_.first_covered(write->authors) || is_forwarded(*write)) continue;
-    covered_data_.insert(write->file.ino);
-    first_lost_write_ = std::min(first_lost_write_, first_change(*write));
-  }
-  find_writes_lost_with_steps();
-}
-
-// A discarded step also costs the data that its files had in the buffer. That data is older, so
-// earlier changes of names are discarded in turn.
-void Rejoin::find_writes_lost_with_steps() {
-  const auto covered = [this](const TreeChange& change) {
-    return !change.forwarded && coverage_.first_covered(change.authors);
-  };
-  const auto first_covered = std::ranges::find_if(changes_, covered);
-  std::map<Ino, Time> buffered_since;
-  std::size_t end = writes_.size();
-  for (auto it = changes_.end(); it != changes_.begin();) {
-    const TreeChange& change = *--it;
-    for (; end > next_write_ && writes_[end - 1]->step >= change.step; --end)
-      if (const UncommittedWrite& write = *writes_[end - 1]; !is_forwarded(write)) {
-        Time& since = buffered_since.try_emplace(write.file.ino, Time::max()).first->second;
-        since = std::min(since, first_change(write));
-      }
-    const bool late = it >= first_covered || change.at >= first_lost_write_;
-    if (change.forwarded || !(change.concerns_one_file() ? covered(change) : late)) continue;
-    for (const TreeChange::InodeChange& inode : change.inodes)
-      if (buffered_since.contains(inode.ino) && !only_renames(change, inode.ino))
-        first_lost_write_ = std::min(first_lost_write_, buffered_since.at(inode.ino));
-  }
-}
-
-bool Rejoin::is_covered(const TreeChange& change) {
-  if (change.concerns_one_file() && covered_records_.contains(change.inodes[0].ino)) return true;
-  if (!coverage_.first_covered(change.authors)) return false;
-  if (change.concerns_one_file()) covered_records_.insert(change.inodes[0].ino);
-  return true;
+void Rejoin::update_plan() {
+  plan_.update(std::span(changes_).subspan(next_change_), std::span(writes_).subspan(next_write_),
+               omitted_);
 }
 
 Result<void> Rejoin::replay_change(const TreeChange& change) {
-  for (const TreeChange::InodeChange& inode : change.inodes)
-    if (skipped_.contains(inode.ino)) return Reason::kExists;
   if (change.publishes()) ETCFS_CHECK(d_.io.sync_all());
   ETCFS_CHECK(StepReplayer(d_.steps, versions_).replay(change));
   for (const TreeChange::InodeChange& inode : change.inodes) {
@@ -268,20 +255,18 @@ Result<void> Rejoin::replay_writes(StepNo before) {
   for (; next_write_ < writes_.size() && due(); ++next_write_) {
     const UncommittedWrite& write = *writes_[next_write_];
     if (is_forwarded(write)) {
-      skipped_.insert(write.file.ino);
+      omitted_.skipped.insert(write.file.ino);
       continue;
     }
-    update_coverage();
-    if (incomplete_.contains(write.file.ino) || coverage_.first_covered(write.authors)) {
+    update_plan();
+    if (plan_.discards(write, omitted_)) {
       discard(write);
       continue;
     }
     const Result<void> done = replay_write(write);
     if (!done && ends_rejoin(done.error())) return done.error();
-    const bool unused =
-        write.unnamed && !d_.opens.is_open(write.file.ino) && !skipped_.contains(write.file.ino);
-    if (done || unused) continue;
-    if (lost_.empty()) log_first_conflict(write.file.ino, done.error());
+    if (done || plan_.is_unused(write, omitted_)) continue;
+    if (omitted_.lost.empty()) log_first_conflict(write.file.ino, done.error());
     discard(write);
   }
   return {};
@@ -289,9 +274,6 @@ Result<void> Rejoin::replay_writes(StepNo before) {
 
 Result<void> Rejoin::replay_write(const UncommittedWrite& write) {
   if (write.kind != UncommittedWrite::Kind::kRepeatable) return Reason::kIo;
-  if (skipped_.contains(write.file.ino)) return Reason::kExists;
-  // The program may have copied or moved that data with the change that is lost.
-  if (follows_loss(last_change(write)) && destroys_data(write)) return Reason::kIo;
   ETCFS_TRY(const InodeRef file, d_.steps.runner.regular_for_change(write.file.ino));
   ETCFS_CHECK(d_.steps.runner.access().may_change(file->rec().volume));
   const VolumeAccess::Change change(d_.steps.runner.access(), file->rec().volume);
@@ -304,8 +286,10 @@ Result<void> Rejoin::replay_write(const UncommittedWrite& write) {
 }
 
 void Rejoin::discard(const UncommittedWrite& write) {
-  note_lost(write.file.ino, true);
+  omitted_.discard(write);
+  plan_.add_loss(write);
   d_.stopper.note_discarded(write.authors);
+  if (write.authors.all().empty()) d_.stopper.note_unknown_author();
 }
 
 void Rejoin::discard_all() {
@@ -321,50 +305,46 @@ void Rejoin::discard_all() {
 
 // No program of this node has made the change, but one may have opened the file that it created.
 void Rejoin::skip(const TreeChange& change) {
-  for (const TreeChange::InodeChange& inode : change.inodes) {
-    skipped_.insert(inode.ino);
-    if (inode.created && d_.opens.is_open(inode.ino)) note_lost(inode.ino, true);
-  }
+  omitted_.skip(change);
+  for (const TreeChange::InodeChange& inode : change.inodes)
+    if (inode.created && d_.opens.is_open(inode.ino)) omitted_.lose(inode.ino, true);
 }
 
-bool Rejoin::only_renames(const TreeChange& change, Ino ino) const {
-  const auto names_it = [ino](const TreeChange::EntryChange& entry) {
-    return entry.record && entry.record->ino == ino;
-  };
-  return !ino.is_directory() && !created_.contains(ino) &&
-         std::ranges::any_of(change.entries, names_it);
-}
-
-// A file that has only lost a new name is still complete under its old one. One that should have
-// been removed or replaced is not what a program expects under its name.
 void Rejoin::discard(const TreeChange& change) {
+  omitted_.discard(change);
+  plan_.add_loss(change);
   d_.stopper.note_discarded(change.authors);
-  for (const TreeChange::InodeChange& inode : change.inodes) {
-    const bool moved = only_renames(change, inode.ino);
-    if (moved) misplaced_.insert(inode.ino);
+  for (const TreeChange::InodeChange& inode : change.inodes)
     if (const TreeChange::EntryChange* entry = entry_taken_from(change, inode))
       kept_names_.try_emplace(inode.ino, entry->directory, entry->name);
-    note_lost(inode.ino, !moved);
-  }
 }
 
 void Rejoin::mark_lost_files() {
-  for (const Ino ino : lost_) {
+  for (const Ino ino : omitted_.lost) {
     const auto place = ended_.places.find(ino);
     const bool placed = place != ended_.places.end() && !ino.is_directory();
     d_.opens.note_write_error(ino);
     d_.opens.note_unreported(ino);
     d_.opens.note_discarded({ino, placed ? place->second.directory : Ino(ino.family(), 0),
-                             (incomplete_.contains(ino) ? Discarded::kIncomplete : 0) |
-                                 (misplaced_.contains(ino) ? Discarded::kMisplaced : 0)});
+                             (omitted_.incomplete.contains(ino) ? Discarded::kIncomplete : 0) |
+                                 (omitted_.misplaced.contains(ino) ? Discarded::kMisplaced : 0)});
     d_.opens.discarded().set_path(ino, ended_.path_of(ino));
   }
-  d_.opens.discard_refused_pages();
+  Authors mappers;
+  for (const ProcessRef& mapper : d_.opens.discard_refused_pages())
+    mappers.add(mapper, rt::now(), rt::now());
+  d_.stopper.note_discarded(mappers);
 }
 
-void Rejoin::note_lost(Ino ino, bool incomplete) {
-  lost_.insert(ino);
-  if (incomplete) incomplete_.insert(ino);
+void Rejoin::mark_outdated_handles(const std::set<Ino>& files) {
+  for (const auto& [handle, file] : d_.opens.handles())
+    if (writes(file.flags) && !file.failed && !file.outdated && files.contains(file.ino))
+      d_.opens.note_outdated(handle);
+  if (!files.empty())
+    ETCFS_LOG_WARN(
+        "another node has changed open files: their descriptors can only read and append until "
+        "they are opened again",
+        log::field("files", files.size()), log::field("first_ino", files.begin()->v));
 }
 
 std::size_t Rejoin::report_lost_locks(const LockReclaimer::Owners& lost) {

@@ -7,7 +7,9 @@
 #include <vector>
 
 #include "fs/durability/losses.h"
+#include "fs/rejoin/discard_plan.h"
 #include "fs/rejoin/ended_epoch.h"
+#include "fs/rejoin/foreign_changes.h"
 #include "fs/rejoin/holder_stopper.h"
 #include "fs/rejoin/lock_reclaimer.h"
 #include "fs/rejoin/step_replayer.h"
@@ -26,8 +28,11 @@ class Rejoin {
     OpenFileTable& opens;
     ReplyCache& reply_cache;
     HolderStopper& stopper;
+    ForeignChanges& foreign;
+    ExclusiveNames& exclusive_names;
     Processes* processes;  // may be null
     bool stop_lock_holders;
+    bool refuse_dependents;
   };
   Rejoin(const Deps& deps, const EndedEpoch& ended);
 
@@ -36,40 +41,34 @@ class Rejoin {
 
  private:
   Result<void> erase_reclaiming();
+  Result<void> find_conflicts(const std::vector<Ino>& existing);
+  Result<void> find_taken_names();
+  Result<std::set<Ino>> find_outdated_files();
   Result<void> replay();
-  void update_coverage();
-  void find_writes_lost_with_steps();
-  bool follows_loss(Time at) const { return !lost_.empty() || at >= first_lost_write_; }
-  bool is_covered(const TreeChange& change);
+  void update_plan();
   Result<void> replay_change(const TreeChange& change);
   Result<void> replay_writes(StepNo before);  // 0: all
   Result<void> replay_write(const UncommittedWrite& write);
-  bool only_renames(const TreeChange& change, Ino ino) const;  // or links an existing file
   void discard_all();
   void discard(const UncommittedWrite& write);
   void discard(const TreeChange& change);
   void skip(const TreeChange& change);
-  void note_lost(Ino ino, bool incomplete);
   void mark_lost_files();
+  void mark_outdated_handles(const std::set<Ino>& files);
   std::size_t report_lost_locks(const LockReclaimer::Owners& lost);
 
   const Deps d_;
   const EndedEpoch& ended_;
   InodeVersions versions_;
   LockReclaimer locks_;
-  LockCoverage coverage_;
-  std::set<Ino> covered_data_;  // these have a covered write
-  Time first_lost_write_ = Time::max();
-  std::set<Ino> covered_records_;  // later records of these contain a covered change
+  DiscardPlan plan_;
   std::vector<TreeChange> changes_;
   std::vector<const UncommittedWrite*> writes_;
-  std::size_t next_write_ = 0;
+  std::size_t next_change_ = 0, next_write_ = 0;
   std::vector<Ino> unnamed_;  // created with O_TMPFILE
-  std::set<Ino> created_, lost_;
-  std::set<Ino> skipped_;  // later records of these contain a forwarded change that was left out
+  std::set<Ino> created_;
+  Omissions omitted_{created_};
   decltype(RejoinLosses::kept_names) kept_names_;
-  std::set<Ino> incomplete_;  // the part of lost_ whose content or attributes are affected
-  std::set<Ino> misplaced_;   // the part of lost_ that should have another name
 };
 
 }  // namespace etcfs::fs

@@ -128,9 +128,7 @@ Result<void> StepReplayer::check(Attempt& a, const TreeChange& change, const Ino
   for (std::size_t i = 0; i < inodes.size(); ++i) {
     const auto& [ino, record, created] = change.inodes[i];
     const InodeRef& inode = inodes[i];
-    // Any node may delete a file that has no name and is closed.
-    const bool unused = !ino.is_directory() && change.entries.empty() &&
-                        (!record || record->nlink == 0) && !d_.opens.is_open(ino);
+    const bool unused = change.concerns_unused_file(change.inodes[i], d_.opens);
     if (inode && !unused) ETCFS_CHECK(a.may_change(*inode));
     if (inode ? !versions_.unchanged(inode) : !created && !unused) return Reason::kExists;
     if (inode && inode->is_dir() && record && record->birth_family != inode->rec().birth_family)

@@ -34,6 +34,11 @@ struct TreeChange {
   bool publishes() const;
   bool only_deletes() const;  // names, and inodes that have none
   bool concerns_one_file() const { return inodes.size() == 1 && !inodes[0].ino.is_directory(); }
+  // Any node may delete a file that has no name and is closed.
+  bool concerns_unused_file(const InodeChange& inode, const OpenFileTable& opens) const {
+    return !inode.ino.is_directory() && entries.empty() &&
+           (!inode.record || inode.record->nlink == 0) && !opens.is_open(inode.ino);
+  }
 
   StepNo step;
   std::vector<InodeChange> inodes;

@@ -41,12 +41,33 @@ std::int32_t read_process_id(std::int32_t thread) {
   return static_cast<std::int32_t>(std::strtol(status_line(thread, "Tgid").c_str(), nullptr, 10));
 }
 
-fs::Process LineageReader::read(std::int32_t thread, Time now) {
+std::optional<fs::Process> LineageReader::read(std::int32_t thread, Time now) {
   const std::int32_t pid = read_process_id(thread);
-  if (pid == 0 || !is_own_procfs()) return {};
-  fs::Process process = try_read(pid, now);
-  if (process.lineage.empty()) process = try_read(pid, now);  // an ancestor has just exited
-  return process;
+  if (pid == 0 || !is_own_procfs()) return fs::Process{};
+  std::optional<fs::Process> process = try_read(pid, now);
+  // An ancestor may have just exited.
+  return process && process->lineage.empty() ? try_read(pid, now) : process;
+}
+
+std::vector<fs::ProcessRef> LineageReader::read_all(Time now) {
+  std::vector<fs::ProcessRef> all;
+  std::error_code error;
+  for (std::filesystem::directory_iterator entry("/proc", error), end; !error && entry != end;
+       entry.increment(error)) {
+    const long pid = std::strtol(entry->path().filename().c_str(), nullptr, 10);
+    std::optional<fs::Process> process;
+    if (pid > 0) process = read(static_cast<std::int32_t>(pid), now);
+    if (process && !process->lineage.empty())
+      all.push_back(std::make_shared<fs::Process>(std::move(*process)));
+  }
+  if (error) all.clear();
+  return all;
+}
+
+// Without a service manager, unrelated programs share the cgroup in which the host has begun.
+bool LineageReader::is_own_cgroup(std::uint64_t cgroup, Time now) {
+  const std::optional<Facts> init = read_ancestor(1, now), daemon = read_ancestor(::getpid(), now);
+  return init && daemon && cgroup != init->cgroup && cgroup != daemon->cgroup;
 }
 
 fs::ProcessId LineageReader::read_id(std::int32_t pid) {
@@ -55,13 +76,18 @@ fs::ProcessId LineageReader::read_id(std::int32_t pid) {
 
 // A subreaper is invisible. A child betrays it by a cgroup or session that it cannot have
 // inherited.
-fs::Process LineageReader::try_read(std::int32_t pid, Time now) {
-  fs::Process process;
-  for (auto child = read_facts(pid); child && process.lineage.size() < kMaxLineage;) {
-    process.lineage.push_back({.id = child->id, .cgroup = child->cgroup});
+std::optional<fs::Process> LineageReader::try_read(std::int32_t pid, Time now) {
+  std::optional<Facts> child = read_facts(pid);
+  if (!child) return fs::Process{};
+  if (child->is_kernel_thread) return std::nullopt;
+  fs::Process process{.has_own_cgroup = is_own_cgroup(child->cgroup, now),
+                      .command = child->command};
+  while (process.lineage.size() < kMaxLineage) {
+    process.lineage.push_back(
+        {.id = child->id, .cgroup = child->cgroup, .session = child->session});
     if (child->parent == 0) return process;
     const std::optional<Facts> parent = read_ancestor(child->parent, now);
-    if (!parent || parent->id.started > child->id.started) {
+    if (!parent || parent->is_kernel_thread || parent->id.started > child->id.started) {
       const std::lock_guard lock(mutex_);
       ancestors_.clear();
       break;
@@ -71,7 +97,7 @@ fs::Process LineageReader::try_read(std::int32_t pid, Time now) {
         (parent->session != child->session && child->session != child->id.pid);
     child = parent;
   }
-  return {};
+  return fs::Process{};
 }
 
 std::optional<LineageReader::Facts> LineageReader::read_ancestor(std::int32_t pid, Time now) {
@@ -99,8 +125,10 @@ std::optional<LineageReader::Facts> LineageReader::read_facts(std::int32_t pid) 
   fields >> skipped >> facts.parent >> skipped >> facts.session >> skipped >> skipped >> flags;
   for (int i = 0; i < kFieldsFromFlagsToStart; ++i) fields >> skipped;
   // A process that is being reaped shows no parent and the session -1.
-  if (!(fields >> ticks) || facts.session < 0 || (flags & kKernelThreadFlag) != 0)
-    return std::nullopt;
+  if (!(fields >> ticks) || facts.session < 0) return std::nullopt;
+  facts.is_kernel_thread = (flags & kKernelThreadFlag) != 0;
+  const std::size_t command = stat.find('(') + 1;
+  facts.command = stat.substr(command, stat.rfind(')') - command);
   facts.id = {pid, Time(Nanos(std::chrono::seconds(1)) / ::sysconf(_SC_CLK_TCK) * ticks)};
   return facts;
 }

@@ -15,8 +15,10 @@ std::int32_t read_process_id(std::int32_t thread);
 
 class LineageReader {
  public:
-  // Unidentified if the thread is gone or invisible, or is the kernel's and so works for others.
-  fs::Process read(std::int32_t thread, Time now);
+  // Unidentified if the thread is gone or invisible. Nothing for a thread of the kernel, which
+  // works for others.
+  std::optional<fs::Process> read(std::int32_t thread, Time now);
+  std::vector<fs::ProcessRef> read_all(Time now);
   static fs::ProcessId read_id(std::int32_t pid);  // empty if the process is gone
 
  private:
@@ -25,11 +27,14 @@ class LineageReader {
     std::int32_t parent = 0, session = 0;
     std::uint64_t cgroup = 0;
     bool is_init = false;  // of a pid namespace
+    bool is_kernel_thread = false;
+    std::string command;
   };
 
   static std::optional<Facts> read_facts(std::int32_t pid);
   std::optional<Facts> read_ancestor(std::int32_t pid, Time now);
-  fs::Process try_read(std::int32_t pid, Time now);
+  bool is_own_cgroup(std::uint64_t cgroup, Time now);
+  std::optional<fs::Process> try_read(std::int32_t pid, Time now);
 
   std::mutex mutex_;
   // Guarded by mutex_. New processes mostly have the same ancestors.

@@ -21,7 +21,10 @@ class LockHolders {
   LockHolders(rt::Runtime& runtime, LostLocks policy)
       : policy_(policy), search_(runtime), processes_(runtime, search_) {}
 
-  void open(MemoryFile* memory, const MemoryFile* previous) { barred_.open(memory, previous); }
+  void open(MemoryFile* memory, const MemoryFile* previous) {
+    barred_.open(memory, previous);
+    processes_.open(memory, previous);
+  }
   void set_mount(std::string device) { search_.set_mount(std::move(device)); }
   fs::Processes& processes() { return processes_; }
 
