@@ -1,8 +1,6 @@
 // A mapped file as shared memory, with the locks of SQLite's WAL index.
 #include "daemon/node.h"
-#include "meta/schema/sharing.h"
 #include "sim/fakes/sim_kernel_cache.h"
-#include "sim/fakes/sim_kv.h"
 #include "sim/scenarios/fixture.h"
 
 namespace etcfs::sim {
@@ -35,18 +33,6 @@ struct WalUser {
   const File index;
 };
 
-// The nodes with which node B has recorded a conflict.
-NameList conflicts_of_b(Cluster& cluster, Mount& b) {
-  rt::sleep_for(10s);
-  const auto reply =
-      b.kv().range({.key = meta::sharing_prefix(cluster.keys()) + "b"}, {}, rt::now() + 5s);
-  NameList nodes;
-  for (const meta::KeyValue& kv : reply->kvs)
-    for (const auto& conflict : meta::decode_sharing(kv.value).conflicts)
-      nodes.push_back(conflict.other);
-  return nodes;
-}
-
 TEST(SharedMemory, StoresBeforeAnUnlockSurviveTheNode) {
   for (const bool in_place : {false, true})
     for (const auto end : {WalUser::Type::kUnlock, WalUser::Type::kRead})
@@ -67,17 +53,6 @@ TEST(SharedMemory, AnUnlockSyncsNothingWhileOneNodeUsesTheFile) {
     a.commit();
     EXPECT_EQ(a.node.fs().stats().dirty_bytes, kBlockBytes);  // of the WAL
     a.node.kernel().clean_pages(a.index.ino, 0, 0);
-  });
-}
-
-TEST(SharedMemory, OnlyMappedStoresAreReported) {
-  scenario({}, [](Cluster& cluster) {
-    WalUser a(cluster.mount("a"));
-    const WalUser b(cluster.mount("b"));
-    EXPECT_EQ(a.node.write(a.index, 0, "x"), 0);
-    EXPECT_EQ(conflicts_of_b(cluster, b.node), NameList{});
-    a.commit();
-    EXPECT_EQ(conflicts_of_b(cluster, b.node), NameList{"a"});
   });
 }
 

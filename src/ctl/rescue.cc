@@ -5,6 +5,7 @@
 #include <spdlog/fmt/fmt.h>
 
 #include "ctl/commands.h"
+#include "meta/schema/sharing.h"
 #include "ctl/output.h"
 #include "ctl/pacing/tool_kv.h"
 #include "ctl/progress/waiting.h"
@@ -58,7 +59,7 @@ int rescue(const Context& context) {
   if (!before && !sizeless) return context.fail_etcd(before.error());
   meta::Txn txn;
   txn.success.emplace_back(
-      meta::DeleteOp{context.keys.all("ballast"), meta::prefix_end(context.keys.all("ballast"))});
+      meta::DeleteOp{context.keys.all("ballast"), meta::use_prefix(context.keys)});
   const meta::TxnOutcome deleted = context.kv.txn(txn, context.deadline());
   if (!deleted.done()) return context.fail_etcd(deleted.reason);
   if (auto r = context.kv.compact(deleted.reply.revision, context.deadline()); !r) {

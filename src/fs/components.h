@@ -11,6 +11,7 @@
 
 #include "cluster/sharing/sharing.h"
 #include "fs/advisory/advisory.h"
+#include "fs/advisory/host/directory_lockers.h"
 #include "fs/attributes/access_times.h"
 #include "fs/attributes/attribute_ops.h"
 #include "fs/attributes/xattr_ops.h"
@@ -51,9 +52,9 @@
 #include "fs/load/retained_directories.h"
 #include "fs/load/walk_requester.h"
 #include "fs/mount/control_requests.h"
+#include "fs/mount/decision_publisher.h"
 #include "fs/mount/mount_status.h"
 #include "fs/mount/recovery.h"
-#include "fs/mount/sharing_monitor.h"
 #include "fs/namespace/create_ops.h"
 #include "fs/namespace/link_ops.h"
 #include "fs/namespace/listing_ops.h"
@@ -162,6 +163,11 @@ struct Components : private FileHost {
   // advisory/
   Advisory advisory{{d.kv, d.keys, d.guard, d.stream, d.membership, d.channel, d.memory, lifecycle,
                      lease, cache, damage, open_refs, runner, sharing, options.generation}};
+  HostLocks* const host_locks = d.kernel.host_locks();
+  UseLists use_lists{{d.kv, d.keys, d.guard, d.stream, d.membership, lifecycle, reader}};
+  DirectoryLocks directory_locks{
+      {coherence, host_locks, d.channel, lifecycle, reader, opens, use_lists, options.generation}};
+  DirectoryLockers directory_lockers{{host_locks, d.membership, directory_locks}};
 
   // lifetime/
   InodeDeleter deleter{
@@ -249,7 +255,8 @@ struct Components : private FileHost {
       {coherence, d.stream, d.losses, io, writeback, lifecycle, lease, cache, opens, advisory}};
   ReadOp read_op{{coherence, data_body, runner, router}};
   WriteOp write_op{{coherence, data_body, lease, reply_cache, runner, router, syncer}};
-  SharedMemory shared_memory{{coherence, opens, advisory, syncer}};
+  SharedMemory shared_memory{
+      {coherence, host_locks, lifecycle, cache, opens, advisory, use_lists, syncer}};
   HandleOps handle_ops{{coherence, data_body, lifecycle, lease, opens, reply_cache, runner,
                         advisory, opener, router, shared_memory, options.processes}};
   RangeOps range_ops{{coherence, data_body, lease, opens, reply_cache, runner, syncer,
@@ -292,8 +299,8 @@ struct Components : private FileHost {
                      reply_cache, runner, advisory}};
   MountStatus status{
       {coherence, d.space, d.etcd, io, inode_counter, lease, cache, opens.discarded()}};
-  SharingMonitor sharing_monitor{{coherence, d.keys, d.guard, d.membership, lifecycle, reader,
-                                  guarded, opens, shared_memory, damage, decisions}};
+  DecisionPublisher decision_publisher{
+      {d.keys, d.guard, d.membership, lifecycle, reader, guarded, decisions}};
 
  private:
   Time lease_end() const override { return d.membership.deadline(); }

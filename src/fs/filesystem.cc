@@ -28,6 +28,7 @@ void Filesystem::inherit(const EndedEpoch& ended) { impl_->recovery.inherit_hand
 Result<RejoinLosses> Filesystem::rejoin(const EndedEpoch& ended) {
   Components& c = *impl_;
   ETCFS_TRY(RejoinLosses losses, Rejoin(c.rejoins, ended).run());
+  c.shared_memory.adopt_holders();
   c.lifecycle.spawn([&c] { c.recovery.lock_open_files(); });
   return losses;
 }
@@ -106,12 +107,16 @@ Result<void> Filesystem::start() {
     // A dead node's open files count for nothing any more.
     c.open_refs.drop_dead_nodes();
     c.advisory.on_epoch_raised();
+    c.use_lists.on_epoch_raised();
     if (!c.lifecycle.stopping()) c.lifecycle.spawn([&c] { (void)c.reaper.scan(); });
   });
   if (c.options.generation != 0 && has_peer_channel(c)) c.registrations.inherit();
   c.endpoint.start();
   c.sizes.start();
-  c.sharing_monitor.start();
+  c.decision_publisher.start();
+  if (c.host_locks) ETCFS_CHECK(c.use_lists.start());
+  c.directory_locks.start();
+  c.shared_memory.start();
   return c.reaper.scan();
 }
 
@@ -183,6 +188,7 @@ Result<void> Filesystem::stop() {
     ETCFS_LOG_ERROR("write-back failed during shutdown: unsynced data is lost",
                     log::field("reason", reason_name(written.error())));
   c.advisory.stop();
+  c.directory_locks.stop();
   c.lifecycle.stop();
   c.lease.wake();
   c.io.stop();
@@ -393,6 +399,11 @@ Result<OpenReply> Filesystem::opendir(Ino ino) {
   return tree_of(ino).opendir(ino);
 }
 
+Result<OpenReply> Filesystem::opendir(const Caller& caller, Ino ino, int open_flags) {
+  return impl_->directory_lockers.open(caller.pid, ino, open_flags,
+                                       [&] { return tree_of(ino).opendir(ino); });
+}
+
 Result<void> Filesystem::readdir(Ino ino, Handle, std::uint64_t offset, bool plus,
                                  const DirFiller& fill) {
   return tree_of(ino).readdir(ino, offset, plus, fill);
@@ -400,6 +411,7 @@ Result<void> Filesystem::readdir(Ino ino, Handle, std::uint64_t offset, bool plu
 
 Result<void> Filesystem::releasedir(Ino ino, Handle handle) {
   volumes_->sessions.close(handle);
+  impl_->directory_locks.on_close(handle);
   return tree_of(ino).releasedir(handle);
 }
 
@@ -445,11 +457,15 @@ Result<void> Filesystem::setlk(const Caller& caller, Ino ino, Handle handle,
   if (request.type != LockRequest::Type::kUnlock) ETCFS_CHECK(impl_->access.may_use(ino));
   if (request.type != LockRequest::Type::kUnlock) ETCFS_CHECK(impl_->authorship.check());
   ETCFS_CHECK(volumes_->lock_budget.admit(ino, request));
-  if (request.type == LockRequest::Type::kRead) impl_->sharing_monitor.watch(ino);
   const Time begin = rt::now();
   const Result<void> done = impl_->handle_ops.setlk(caller, ino, handle, request, wait);
   impl_->sharing.note_advisory_lock(ino.family(), begin);
   return done;
+}
+
+Result<void> Filesystem::admit(const ProgramAccess& access) {
+  ETCFS_CHECK(impl_->directory_lockers.admit(access));
+  return impl_->shared_memory.admit(access);
 }
 
 meta::ControlReply Filesystem::control(Handle session, const meta::ControlRequest& request) {

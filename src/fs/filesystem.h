@@ -45,6 +45,7 @@ struct VolumeComponents;
 class FamilyContentsLoader;
 class LossLedger;
 class RecordObserver;
+struct ProgramAccess;
 class Tree;
 
 class Filesystem {
@@ -193,6 +194,8 @@ class Filesystem {
   Result<std::uint64_t> copy_range(const Caller& caller, const CopyRange& asked);
 
   Result<OpenReply> opendir(Ino ino);
+  // For a program, which may lock the directory without a request.
+  Result<OpenReply> opendir(const Caller& caller, Ino ino, int open_flags);
   // Fills from `offset` (0 or a DirItem::next_offset) until the filler refuses or the end.
   Result<void> readdir(Ino ino, Handle handle, std::uint64_t offset, bool plus,
                        const DirFiller& fill);
@@ -213,6 +216,9 @@ class Filesystem {
   Result<LockRequest> getlk(Ino ino, const LockRequest& request);  // type kUnlock: free
   Result<void> setlk(const Caller& caller, Ino ino, Handle handle, const LockRequest& request,
                      bool wait);
+  // Precedes each open and change. Fails if the program relies on a directory lock that another
+  // node has, or on shared memory that a dead node may have damaged.
+  Result<void> admit(const ProgramAccess& access);
 
   // Manages volumes and snapshots (see fuse/authority.h). `session` is a handle of the root
   // directory, whose release ends its temporary snapshots. control() blocks until the request is

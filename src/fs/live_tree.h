@@ -62,6 +62,7 @@ class LiveTree final : public Tree {
     ETCFS_CHECK(c_.access.may_use(ino));
     Result<ReadReply> data = c_.read_op.read(ino, handle, offset, size, direct);
     ETCFS_CHECK(c_.access.may_use(ino));  // or the kernel would cache it after the invalidation
+    ETCFS_CHECK(c_.shared_memory.check_read(ino));  // the read may have waited for the dead node
     if (data) c_.access_times.note_read(handle);
     return data;
   }
@@ -76,18 +77,13 @@ class LiveTree final : public Tree {
 
   Result<OpenReply> opendir(Ino ino) override {
     ETCFS_CHECK(c_.access.may_use(ino));
-    Result<OpenReply> reply = c_.listing_ops.opendir(ino);
-    if (reply) c_.sharing_monitor.watch(ino);
-    return reply;
+    return c_.listing_ops.opendir(ino);
   }
   Result<void> readdir(Ino ino, std::uint64_t offset, bool plus, const DirFiller& fill) override {
     return c_.listing_ops.readdir(ino, offset, plus, fill);
   }
   Result<void> fsyncdir(Handle handle) override { return c_.syncer.fsyncdir(handle); }
-  Result<void> releasedir(Handle handle) override {
-    if (const OpenFile* directory = c_.opens.file(handle)) c_.sharing_monitor.watch(directory->ino);
-    return c_.opener.close(handle);
-  }
+  Result<void> releasedir(Handle handle) override { return c_.opener.close(handle); }
 
  private:
   Components& c_;

@@ -2,6 +2,7 @@
 #include <cerrno>
 
 #include "fuse/ops.h"
+#include "fuse/procfs/program_access.h"
 #include "fuse/request.h"
 
 namespace etcfs::fuse {
@@ -18,6 +19,17 @@ Handlers all_handlers() {
   return ops;
 }
 
+// False if the request is refused. Blocks.
+bool admit(Request& req) {
+  const std::optional<fs::ProgramAccess> access = access_of(req);
+  if (!access || req.options().local_locks) return true;
+  const Result<void> admitted = req.fs().admit(*access);
+  if (admitted) return true;
+  req.error(admitted.error());
+  if (req.opcode() == FUSE_WRITE && !req.must_repeat()) req.fs().invalidate_kernel_copy(req.ino());
+  return false;
+}
+
 }  // namespace
 
 // After ENOSYS the kernel uses its own fallback and does not send that opcode again. EtcFS relies
@@ -26,7 +38,7 @@ void dispatch(Request& req) {
   static const Handlers handlers = all_handlers();
   const std::uint32_t opcode = req.opcode();
   if (opcode >= handlers.size() || !handlers[opcode]) return req.error(ENOSYS);
-  handlers[opcode](req);
+  if (admit(req)) handlers[opcode](req);
 }
 
 }  // namespace etcfs::fuse

@@ -18,7 +18,6 @@
 #include "base/assert.h"
 #include "base/log.h"
 #include "fuse/notifier.h"
-#include "fuse/procfs/kernel_locks.h"
 #include "fuse/procfs/lease_breaker.h"
 #include "fuse/protocol.h"
 #include "fuse/thread_pool.h"
@@ -36,7 +35,6 @@ constexpr Nanos kMostlyTaught = std::chrono::microseconds(300);  // nothing was 
 constexpr std::size_t kInodesPerJob = 256;  // of invalidate_all(): a blocked one holds up this many
 constexpr std::size_t kPrunePerCall = 256;
 constexpr int kStopPatienceMs = 1000;
-constexpr Nanos kLockTableTimeout = 1s;
 constexpr unsigned kMinorOfLinux516 = 35;
 
 void log_unless_gone(const char* what, Ino ino, int error) {
@@ -103,7 +101,6 @@ struct KernelCache::Impl {
   std::mutex post_mu;
   bool closed = false;  // guarded by post_mu
   std::atomic<bool> pruning{false};
-  bool reading_locks = false;
 };
 
 KernelCache::KernelCache(rt::Runtime& runtime)
@@ -332,23 +329,6 @@ void KernelCache::invalidate_attributes(Ino ino) {
 void KernelCache::break_leases(Ino file, bool writes) {
   if (impl_->descriptor < 0 || !impl_->leases.add(file, writes)) return;
   impl_->writers.submit([impl = impl_, mount = impl_->mount] { impl->leases.run(mount); });
-}
-
-std::map<Ino, bool> KernelCache::directory_locks() {
-  rt::assert_in_fiber();
-  if (impl_->descriptor < 0 || std::exchange(impl_->reading_locks, true)) return {};
-  const auto done = std::make_shared<rt::Future<std::map<Ino, bool>>>();
-  impl_->writers.submit([impl = impl_, device = impl_->mount.device, done] {
-    std::map<Ino, bool> locks;
-    for (const auto& [ino, exclusive] : read_kernel_locks(device, KernelLock::kFlock))
-      if (const Ino own = to_ino(ino.v); own.is_directory()) locks[own] = exclusive;
-    impl->post([impl, done, locks] {
-      impl->reading_locks = false;
-      done->set(locks);
-    });
-  });
-  if (!done->wait_until(rt::now() + kLockTableTimeout)) return {};
-  return done->get();
 }
 
 bool KernelCache::teach_size(Ino ino, std::uint64_t size, Time deadline) {

@@ -20,6 +20,7 @@
 #include "fs/kernel/kernel_cache.h"
 #include "fuse/eviction/eviction_guard.h"
 #include "fuse/kernel_size.h"
+#include "fuse/procfs/host_locks.h"
 #include "rt/rt.h"
 
 namespace etcfs::fuse {
@@ -54,7 +55,7 @@ class KernelCache final : public fs::KernelCache {
   bool write_back(const std::vector<Ino>& files, const std::function<bool()>& give_up) override;
   void invalidate_attributes(Ino ino) override;
   void break_leases(Ino file, bool writes) override;
-  std::map<Ino, bool> directory_locks() override;
+  HostLocks* host_locks() override { return &host_locks_; }
   bool teach_size(Ino ino, std::uint64_t size, Time deadline) override;
   void prune(std::vector<Ino> inodes) override;
   bool has_inode(Ino ino) override;
@@ -75,6 +76,7 @@ class KernelCache final : public fs::KernelCache {
  private:
   rt::Runtime& runtime_;
   std::shared_ptr<Impl> impl_;  // shared with the threads
+  HostLocks host_locks_{runtime_};
 };
 
 }  // namespace etcfs::fuse

@@ -138,6 +138,10 @@ void open_and_close(const OwnMount& mount, Ino ino, int access_mode) {
   if (const int fd = open_inode(mount, ino, access_mode | O_NONBLOCK); fd >= 0) ::close(fd);
 }
 
+int open_directory(const OwnMount& mount, Ino ino) {
+  return open_inode(mount, ino, O_RDONLY | O_DIRECTORY);
+}
+
 std::optional<fs::Attr> attributes_of_bound_directory(Ino ino) {
   const std::lock_guard lock(entered_mutex);
   const struct statx& cached = entered_directory;

@@ -36,6 +36,9 @@ bool write_pages_back(const OwnMount& mount, Ino ino);
 // conflict with the access mode. Blocks the thread.
 void open_and_close(const OwnMount& mount, Ino ino, int access_mode);
 
+// Opens a directory in the same way. Blocks the thread. -1 if that fails.
+int open_directory(const OwnMount& mount, Ino ino);
+
 // This GETATTR is of a thread in ask_for_size(): it must be answered from memory. (A caller of
 // another PID namespace is 0.)
 bool is_own_question(std::int32_t tid);

@@ -3,6 +3,7 @@
 #include <vector>
 
 #include "fuse/ops.h"
+#include "fuse/procfs/host_locks.h"
 #include "fuse/reply.h"
 #include "fuse/request.h"
 
@@ -18,9 +19,17 @@ Result<std::optional<fs::Entry>> hidden_entry(Request& req, std::uint32_t open_f
 }
 
 void opendir(Request& req) {
-  const auto hidden = hidden_entry(req, req.arg<fuse_open_in>().flags);
+  if (is_proxy_thread(req.caller().pid)) {  // it only locks, which needs no handle
+    req.payload(to_open_out({.keep_cache = true}));
+    return;
+  }
+  const std::uint32_t flags = req.arg<fuse_open_in>().flags;
+  const auto hidden = hidden_entry(req, flags);
   if (!hidden) return req.error(hidden.error());
-  Result<fs::OpenReply> open = req.fs().opendir(req.ino());
+  Result<fs::OpenReply> open =
+      req.options().local_locks
+          ? req.fs().opendir(req.ino())
+          : req.fs().opendir(req.caller(), req.ino(), static_cast<int>(flags));
   if (!open) return req.error(open.error());
   if (hidden->has_value()) open->cache_readdir = false;
   if (!req.payload(to_open_out(*open))) (void)req.fs().releasedir(req.ino(), open->handle);

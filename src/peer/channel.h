@@ -22,7 +22,13 @@ struct PeerId {
 };
 
 // The numbers are part of the wire format.
-enum class Service : std::uint8_t { kAdvisoryLocks = 1, kForwarding = 2, kLoans = 3, kSizes = 4 };
+enum class Service : std::uint8_t {
+  kAdvisoryLocks = 1,
+  kForwarding = 2,
+  kLoans = 3,
+  kSizes = 4,
+  kDirectoryLocks = 5
+};
 
 struct Request {
   PeerId sender;  // authenticated

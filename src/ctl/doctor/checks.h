@@ -41,7 +41,4 @@ Check check_mount_point(const std::string& path);
 // Connects to each live node from this host. Blocks.
 void check_peer_channel(const Overview& overview, Checks& checks);
 
-// Shows the directory locks and shared memory that two nodes have used at once. Blocks.
-void check_sharing(const Context& context, Checks& checks);
-
 }  // namespace etcfs::ctl::doctor

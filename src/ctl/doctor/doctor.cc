@@ -292,7 +292,6 @@ void check_filesystem(const Context& context, const std::string& device, Checks&
   for (const NodeInfo& node : overview->nodes)
     if (node.live && !node.live->source.empty()) sources[node.name] = node.live->source;
   check_peer_channel(*overview, checks);
-  check_sharing(context, checks);
   if (device.empty()) return;
   checks.push_back(check_identity(context, device));
   if (super.overwrite == meta::Overwrite::kInPlace || has_in_place_volume(context))

@@ -164,6 +164,7 @@ Result<void> FuseFrontend::mount(fs::Filesystem& fs, const std::string& uuid) {
   handover.note_mount(device_);
   handover.note_summary(fs.summary());
   kernel_.set_mount({config.mountpoint, device_});
+  if (!local_locks_) kernel_.host_locks()->set_mount({config.mountpoint, device_});
   holders_.set_mount(device_);
   session_ = std::make_unique<fuse::Session>(
       d_.runtime, fs,

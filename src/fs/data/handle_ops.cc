@@ -63,6 +63,7 @@ Result<void> HandleOps::flush(Ino ino, Handle handle, std::uint64_t lock_owner) 
   const OpenFile* file = d_.opens.file(handle);
   const bool writer = file && writes(file->flags);
   locks_.flush(ino, handle, lock_owner);
+  d_.shared_memory.after_release(ino);
   d_.body.announce_deletion(ino);
   ETCFS_CHECK(d_.lease.wait());  // or a loss through fencing would go unreported
   return writer ? d_.kernel.take_write_error(ino, handle)
@@ -78,6 +79,7 @@ Result<void> HandleOps::release(Ino ino, Handle handle, std::uint64_t flock_owne
   if (const OpenInfo* info = d_.opens.info(ino); info && info->user_handles == 1)
     d_.kernel.note_no_write_in_progress(ino);
   locks_.release(ino, handle, flock_owner);
+  d_.shared_memory.after_release(ino);
   const OpenFile* file = d_.opens.file(handle);
   if (file && writes(file->flags) && d_.opens.info(ino)->writers == 1)
     d_.router.note_last_writer_closed(ino);
@@ -95,17 +97,27 @@ Result<void> HandleOps::setlk(const Caller& caller, Ino ino, Handle handle,
   ETCFS_CHECK(d_.router.await_abandoned());
   ETCFS_CHECK(d_.opens.take_lock_loss(handle));
   ETCFS_CHECK(d_.shared_memory.before_lock_change(ino, request));
-  if (request.type == LockRequest::Type::kUnlock) return d_.advisory.unlock(ino, request);
+  if (request.type == LockRequest::Type::kUnlock) {
+    const Result<void> unlocked = d_.advisory.unlock(ino, request);
+    if (unlocked) d_.shared_memory.after_release(ino);
+    return unlocked;
+  }
   LockOrigin origin = identify_locker(handle);
   if (wait) ETCFS_CHECK(d_.opens.admit_waiter(origin.taker));
   const Result<void> locked = locks_.lock(caller, ino, handle, request, wait);
   if (locked) await_size(ino, handle);
   // Without a lease, neither a grant nor a conflict is certain.
   ETCFS_CHECK(locked ? await_lease_for_grant(ino, request) : d_.lease.wait());
+  if (!locked) return locked;
+  if (d_.shared_memory.forbids(ino, request) && !d_.advisory.overlaps_own_lock(ino, request)) {
+    ETCFS_CHECK(d_.advisory.unlock(ino, request));  // the request has waited for the dead node
+    return setlk(caller, ino, handle, request, wait);
+  }
   origin.since = rt::now();
   origin.pid = request.pid;
-  if (locked) d_.advisory.note_granted(ino, request, origin);
-  return locked;
+  d_.advisory.note_granted(ino, request, origin);
+  d_.shared_memory.after_grant(ino);
+  return {};
 }
 
 // A failed request must leave the owner's locks as they were. A grant that has replaced one of them

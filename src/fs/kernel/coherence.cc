@@ -306,8 +306,6 @@ bool KernelCoherence::frees_holes_for(Ino file, Reason failure, unsigned attempt
          k_.holes.evict(file);
 }
 
-std::map<Ino, bool> KernelCoherence::directory_locks() { return k_.d.kernel.directory_locks(); }
-
 // --- References
 
 void KernelCoherence::add_reference(Ino ino, Ino parent) {

@@ -129,7 +129,6 @@ class KernelCoherence {
   void clean_holes(Ino file);     // the same, if a mapping may have stored into a hole
   // After a change has failed, under its pin: whether the room of the file's own holes may help.
   bool frees_holes_for(Ino file, Reason failure, unsigned attempt);
-  std::map<Ino, bool> directory_locks();  // see KernelCache; blocks
 
   // The kernel's references to inodes (docs/architecture/inode-lifetime.md).
   void add_reference(Ino ino, Ino parent);

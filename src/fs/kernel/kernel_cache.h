@@ -14,6 +14,8 @@
 
 namespace etcfs::fs {
 
+class HostLocks;
+
 class KernelCache {
  public:
   virtual ~KernelCache() = default;
@@ -39,9 +41,7 @@ class KernelCache {
   // Another node may now read this open file, or also write it. Breaks the conflicting leases
   // (F_SETLEASE) of local programs in the background. Does not block.
   virtual void break_leases(Ino /*file*/, bool /*writes*/) {}
-  // The directories on which local programs hold a flock, for which the kernel sends no request.
-  // The value is true for an exclusive one. Blocks.
-  virtual std::map<Ino, bool> directory_locks() { return {}; }
+  virtual HostLocks* host_locks() { return nullptr; }  // null: no programs run on this kernel
   // Has the kernel ask for the attributes of a file that is open here until it knows its size,
   // which is this one. They are answered by Filesystem::known_attributes(). Blocks until then, or
   // until the deadline; false: it may not know it.

@@ -1,17 +1,28 @@
 // The locks and leases that the kernel keeps without telling FUSE.
 #pragma once
 
-#include <map>
 #include <string>
+#include <vector>
 
 #include "base/ids.h"
 
 namespace etcfs::fuse {
 
-enum class KernelLock { kLease, kFlock };
+struct KernelLock {
+  enum class Kind { kLease, kFlock };
+  Kind kind = Kind::kFlock;
+  Ino ino;
+  bool exclusive = false, waits = false;
+  int pid = 0;
+};
 
-// Those of one kind on the filesystem MAJOR:MINOR. The value is true for an exclusive one. Reads
-// /proc/locks, which blocks the thread and delays the lock calls of the whole host.
-std::map<Ino, bool> read_kernel_locks(const std::string& device, KernelLock wanted);
+struct KernelLockTable {
+  std::vector<KernelLock> on_device;
+  std::size_t lines = 0;  // of the whole host
+};
+
+// Those on the filesystem MAJOR:MINOR. Reads /proc/locks, which blocks the thread and delays the
+// lock calls of the whole host.
+KernelLockTable read_kernel_locks(const std::string& device);
 
 }  // namespace etcfs::fuse

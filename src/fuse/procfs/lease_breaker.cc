@@ -32,7 +32,9 @@ void LeaseBreaker::run(const OwnMount& mount) {
     }
     if (files.empty()) return;
     const Clock::time_point begin = Clock::now();
-    const std::map<Ino, bool> leases = read_kernel_locks(mount.device, KernelLock::kLease);
+    std::map<Ino, bool> leases;
+    for (const KernelLock& lock : read_kernel_locks(mount.device).on_device)
+      if (lock.kind == KernelLock::Kind::kLease && !lock.waits) leases[lock.ino] |= lock.exclusive;
     const Clock::duration read_time = Clock::now() - begin;
     for (const auto& [ino, write_lease] : leases)
       if (const auto file = files.find(ino); file != files.end() && (file->second || write_lease))

@@ -1,24 +1,17 @@
-// The record in which a node lists uses that are safe only on one node at a time, and the conflicts
-// that it has found (docs/architecture/advisory-locks.md#warnings). It also has the node's latest
-// decisions on how to share directories. It only informs the operator.
+// What the nodes publish about sharing: the use lists
+// (docs/architecture/advisory-locks.md#use-lists), and each node's latest decisions on how to share
+// directories, which only inform the operator.
 #pragma once
 
 #include <map>
-#include <set>
+#include <optional>
 #include <string>
-#include <vector>
+#include <string_view>
 
 #include "base/ids.h"
 #include "meta/schema/keys.h"
 
 namespace etcfs::meta {
-
-struct SharingConflict {
-  Ino ino;
-  NodeName other;
-  std::int64_t found_sec = 0;  // since 1970
-  std::string path;            // without control characters
-};
 
 struct SharingDecision {
   bool served = false;        // by this node; otherwise the nodes pass the lock on
@@ -28,13 +21,17 @@ struct SharingDecision {
 
 struct SharingRecord {
   Epoch epoch;
-  std::set<Ino> exclusive;  // locked directories, and files written as shared memory
-  std::vector<SharingConflict> conflicts;
   std::map<Ino, SharingDecision> decisions;  // by directory
 };
 
 std::string sharing_prefix(const Keys& keys);  // the node's name follows
 std::string encode_sharing(const SharingRecord& record);
 SharingRecord decode_sharing(const std::string& value);  // skips lines that it cannot read
+
+// The use lists follow all other keys under ballast/, which `etcfsctl rescue` deletes. A value is
+// encoded like that of plock/<ino>.
+std::string use_prefix(const Keys& keys);
+std::string use_key(const Keys& keys, Ino ino);
+std::optional<Ino> parse_use_key(const Keys& keys, std::string_view key);
 
 }  // namespace etcfs::meta

@@ -1,0 +1,253 @@
+#include "fuse/procfs/host_locks.h"
+
+#include <dirent.h>
+#include <fcntl.h>
+#include <fmt/format.h>
+#include <sys/file.h>
+#include <sys/stat.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+
+#include <array>
+#include <atomic>
+#include <condition_variable>
+#include <csignal>
+#include <deque>
+#include <filesystem>
+#include <fstream>
+#include <sstream>
+#include <vector>
+
+#include "fuse/holders/lineage_reader.h"
+#include "fuse/procfs/kernel_locks.h"
+#include "fuse/protocol.h"
+#include "input/mounts.h"
+
+namespace etcfs::fuse {
+namespace {
+
+constexpr unsigned kMaxProcReaders = 16;
+constexpr Nanos kProcTimeout = 3s, kProxyTimeout = 1s;
+constexpr Nanos kThreadIdLifetime = 2s;  // an id is not used again so soon
+
+std::atomic<std::int32_t> proxy_thread_id{0};
+
+// The line is "lock:\t1: FLOCK  ADVISORY  WRITE 1234 00:2f:5678 0 EOF".
+fs::FlockMode read_flock(std::int32_t thread, const char* descriptor) {
+  const std::string path = fmt::format("/proc/{}/fdinfo/{}", thread, descriptor);
+  const int fd = ::open(path.c_str(), O_RDONLY | O_CLOEXEC);
+  if (fd < 0) return fs::FlockMode::kNone;
+  std::array<char, 512> buffer{};
+  const ssize_t bytes = ::read(fd, buffer.data(), buffer.size());
+  ::close(fd);
+  std::string_view line(buffer.data(), static_cast<std::size_t>(std::max<ssize_t>(bytes, 0)));
+  line.remove_prefix(std::min(line.find(" FLOCK "), line.size()));
+  line = line.substr(0, line.find('\n'));
+  if (line.empty()) return fs::FlockMode::kNone;
+  return line.find(" WRITE ") == std::string_view::npos ? fs::FlockMode::kShared
+                                                        : fs::FlockMode::kExclusive;
+}
+
+std::optional<fs::OpenDirectories> search_descriptors(const std::string& device,
+                                                      std::int32_t thread) {
+  fs::OpenDirectories open;
+  DIR* const list = ::opendir(fmt::format("/proc/{}/fd", thread).c_str());
+  if (!list) return open;  // it has exited, or the daemon may not look at it
+  while (const dirent* entry = ::readdir(list)) {
+    if (entry->d_name[0] == '.') continue;
+    open.descriptors++;
+    struct statx file {};
+    if (::statx(::dirfd(list), entry->d_name, AT_STATX_DONT_SYNC, STATX_TYPE | STATX_INO, &file) !=
+            0 ||
+        !S_ISDIR(file.stx_mode) ||
+        input::device_name(file.stx_dev_major, file.stx_dev_minor) != device)
+      continue;
+    open.directories++;
+    fs::FlockMode& mode = open.locks[to_ino(file.stx_ino)];
+    mode = std::max(mode, read_flock(thread, entry->d_name));
+  }
+  ::closedir(list);
+  return open;
+}
+
+fs::FlockTable directory_flocks(const KernelLockTable& locks) {
+  fs::FlockTable table{.host_locks = locks.lines};
+  for (const KernelLock& lock : locks.on_device) {
+    const Ino ino = to_ino(lock.ino.v);
+    if (lock.kind != KernelLock::Kind::kFlock || !ino.is_directory() || lock.pid == ::getpid())
+      continue;
+    fs::LocalFlock& local = table.directories[ino];
+    fs::FlockMode& mode = lock.waits ? local.wanted : local.held;
+    mode = std::max(mode, lock.exclusive ? fs::FlockMode::kExclusive : fs::FlockMode::kShared);
+  }
+  return table;
+}
+
+struct AddressRange {
+  std::uint64_t begin = 0, end = 0;
+};
+
+// A line is "7f00-7f01 rw-s 00000000 00:2f 5678 /path", with a hexadecimal device.
+std::vector<AddressRange> writable_mappings(const std::string& device, std::int32_t process,
+                                            Ino file) {
+  std::vector<AddressRange> ranges;
+  std::ifstream maps(fmt::format("/proc/{}/maps", process));
+  for (std::string line; std::getline(maps, line);) {
+    if (line.find(" rw-s ") == std::string::npos) continue;
+    std::istringstream fields(line);
+    AddressRange range;
+    std::string access, offset;
+    unsigned major = 0, minor = 0;
+    char separator = 0;
+    Ino ino;
+    fields >> std::hex >> range.begin >> separator >> range.end >> access >> offset >> major >>
+        separator >> minor >> std::dec >> ino.v;
+    if (ino == file && input::device_name(major, minor) == device) ranges.push_back(range);
+  }
+  return ranges;
+}
+
+// The file `syscall` has the number of the call, and then its hexadecimal arguments.
+void signal_futex_waiters(std::int32_t process, const std::vector<AddressRange>& ranges) {
+  std::error_code error;
+  for (std::filesystem::directory_iterator thread(fmt::format("/proc/{}/task", process), error),
+       end;
+       !error && thread != end; thread.increment(error)) {
+    long call = 0;
+    std::uint64_t address = 0;
+    std::ifstream(thread->path() / "syscall") >> call >> std::hex >> address;
+    for (const AddressRange& range : ranges)
+      if (call == SYS_futex && range.begin <= address && address < range.end)
+        ::syscall(SYS_tgkill, process, std::stoi(thread->path().filename()), SIGBUS);
+  }
+}
+
+}  // namespace
+
+bool is_proxy_thread(std::int32_t thread) { return thread > 0 && thread == proxy_thread_id; }
+
+// Each thread of a pool has its own descriptors, so one job runs for as long as any proxy exists.
+class HostLocks::Proxies {
+ public:
+  struct Order {
+    OwnMount mount;
+    Ino directory;  // Ino{}: all
+    fs::FlockMode mode = fs::FlockMode::kNone;
+    std::shared_ptr<rt::Future<int>> error;  // may be null
+  };
+
+  static void submit(const std::shared_ptr<Proxies>& self, ProcThreads& thread, Order order) {
+    const std::lock_guard lock(self->mutex_);
+    if (!self->running_ && order.directory == Ino{}) return;
+    self->orders_.push_back(std::move(order));
+    self->ordered_.notify_one();
+    if (!std::exchange(self->running_, true))
+      thread.submit([self](ProcThreads::Mailbox& mailbox) { self->run(mailbox); });
+  }
+
+ private:
+  void run(ProcThreads::Mailbox& mailbox) {
+    proxy_thread_id = ::gettid();
+    std::unique_lock lock(mutex_);
+    while (!orders_.empty() || !descriptors_.empty()) {
+      ordered_.wait(lock, [this] { return !orders_.empty(); });
+      const Order order = std::move(orders_.front());
+      orders_.pop_front();
+      lock.unlock();
+      const int error = carry_out(order);
+      if (order.error) mailbox.post([result = order.error, error] { result->set(error); });
+      lock.lock();
+    }
+    proxy_thread_id = 0;
+    running_ = false;
+  }
+
+  int carry_out(const Order& order) {
+    if (order.directory == Ino{}) {
+      for (const auto& [directory, fd] : std::exchange(descriptors_, {})) ::close(fd);
+      return 0;
+    }
+    auto held = descriptors_.extract(order.directory);
+    int fd = held ? held.mapped() : -1;
+    int error = 0;
+    if (order.mode != fs::FlockMode::kNone) {
+      if (fd < 0) fd = open_directory(order.mount, order.directory);
+      if (fd < 0) return EIO;
+      if (::flock(fd, LOCK_NB | (order.mode == fs::FlockMode::kShared ? LOCK_SH : LOCK_EX)) == 0) {
+        descriptors_[order.directory] = fd;
+        return 0;
+      }
+      error = errno;
+    }
+    if (fd >= 0) ::close(fd);
+    return error;
+  }
+
+  std::mutex mutex_;
+  std::condition_variable ordered_;
+  std::deque<Order> orders_;        // guarded by mutex_
+  bool running_ = false;            // guarded by mutex_
+  std::map<Ino, int> descriptors_;  // only the job uses them
+};
+
+HostLocks::HostLocks(rt::Runtime& runtime)
+    : readers_(runtime, "host-locks", kMaxProcReaders),
+      proxy_thread_(runtime, "lock-proxy", 1),
+      proxies_(std::make_shared<Proxies>()) {}
+
+HostLocks::~HostLocks() { Proxies::submit(proxies_, proxy_thread_, {}); }
+
+std::int32_t HostLocks::process_of(std::int32_t thread) {
+  if (thread <= 0) return 0;
+  if (rt::now() >= processes_expire_) {
+    processes_.clear();
+    processes_expire_ = rt::now() + kThreadIdLifetime;
+  }
+  const auto [known, is_new] = processes_.try_emplace(thread, 0);
+  if (is_new)
+    if (const std::int32_t process = read_process_id(thread); process != ::getpid())
+      known->second = process;
+  return known->second;
+}
+
+std::optional<fs::FlockTable> HostLocks::read_flocks() {
+  if (mount_.device.empty()) return std::nullopt;
+  return readers_.call(kProcTimeout, [device = mount_.device] {
+    return std::optional(directory_flocks(read_kernel_locks(device)));
+  });
+}
+
+std::optional<fs::OpenDirectories> HostLocks::read_directories(std::int32_t thread) {
+  if (mount_.device.empty() || thread <= 0) return std::nullopt;
+  return readers_.call(kProcTimeout, [device = mount_.device, thread] {
+    return search_descriptors(device, thread);
+  });
+}
+
+bool HostLocks::maps_writable(std::int32_t process, Ino file) {
+  return readers_.call(kProcTimeout, [device = mount_.device, process, file] {
+    return !writable_mappings(device, process, file).empty();
+  });
+}
+
+void HostLocks::end_futex_waits(std::int32_t process, Ino file) {
+  readers_.submit([device = mount_.device, process, file](ProcThreads::Mailbox&) {
+    signal_futex_waiters(process, writable_mappings(device, process, file));
+  });
+}
+
+Result<void> HostLocks::set_proxy(Ino directory, fs::FlockMode mode) {
+  if (mount_.device.empty()) return Reason::kNotSupported;
+  const auto error = std::make_shared<rt::Future<int>>();
+  Proxies::submit(proxies_, proxy_thread_, {mount_, directory, mode, error});
+  if (!error->wait_until(rt::now() + kProxyTimeout)) {
+    Proxies::submit(proxies_, proxy_thread_, {.directory = directory});
+    return Reason::kTimeout;
+  }
+  if (error->get() == 0) return {};
+  return error->get() == EWOULDBLOCK ? Reason::kWouldBlock : Reason::kIo;
+}
+
+void HostLocks::drop_proxies() { Proxies::submit(proxies_, proxy_thread_, {}); }
+
+}  // namespace etcfs::fuse
