@@ -159,6 +159,7 @@ Result<bool> KernelCoherence::Write::ask_caller(std::int32_t thread) {
   // The submitter of an asynchronous overwrite may never sleep.
   const Nanos patience = bypassed_ && !w_.append ? 100ms : 1s;
   const KernelCache::Placement placement = k_.d.kernel.placement_of(thread, ino_, patience);
+  if (placement == kAtOffset) ETCFS_CHECK(k_.d.opens.check_overwrite(handle_));
   if (placement == kAtEnd || placement == kAtOffset) return placement == kAtEnd;
   const InodeRef file = placement == kHidden && w_.append ? locked_file() : nullptr;
   if (!file || w_.offset >= file->size() || k_.sizes.may_be_stale(ino_) ||
