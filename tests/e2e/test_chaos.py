@@ -440,7 +440,8 @@ class ChaosHistory(Base):
     """Random operations on all nodes while things go wrong: one order explains every answer. With -o sync nothing that
     was answered may be lost; node a, which dies, has one process, so nobody has seen what was not yet committed."""
 
-    mount_args = (*Base.mount_args, "-o", "sync")
+    # The client keeps its descriptors, and each EIO is a call whose outcome the judge must guess.
+    mount_args = (*Base.mount_args, "-o", "sync,on-loss=continue")
     SECONDS = 10
 
     def history_over(self, fault, may_fail=()):
