@@ -217,9 +217,14 @@ void SharedMemory::after_release(Ino ino) {
   const auto may_unmark = [&] {
     return attached_.contains(ino) && attached_.at(ino).marked && !in_transaction_.contains(ino);
   };
-  if (!may_unmark()) return;
-  if (attached_.at(ino).changed && (!sync(ino) || !may_unmark() || attached_.at(ino).changed))
-    return;
+  // The sync opens and closes the file itself, and the mark must outlast it.
+  if (!may_unmark() || attached_.at(ino).syncing) return;
+  while (attached_.at(ino).changed) {
+    attached_.at(ino).syncing = true;
+    const Result<void> synced = sync(ino);
+    if (attached_.contains(ino)) attached_.at(ino).syncing = false;
+    if (!synced || !may_unmark()) return;
+  }
   attached_.at(ino).marked = false;
   track(ino);
   (void)store_mark(ino);  // a mark that stays only makes the survivors fail

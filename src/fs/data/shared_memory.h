@@ -55,6 +55,7 @@ class SharedMemory {
     bool changed = false;  // a file beside it has changed since the last sync
     bool mapped = false;   // as /proc has shown
     bool marked = false;
+    bool syncing = false;      // so that the mark can go
     std::set<Ino> neighbours;  // that have changed
     Time next_probe{};
   };
