@@ -166,13 +166,10 @@ Result<RejoinLosses> Rejoin::run() {
 }
 
 Result<void> Rejoin::find_conflicts(const std::vector<Ino>& existing) {
-  bool logged = false;
-  return for_each_inode(d_.locks.lifecycle, existing, [&](Ino ino) -> Result<void> {
-    ETCFS_TRY(const bool changed, d_.foreign.is_changed(ino));
-    if (changed) plan_.add_conflict(ino);
-    if (changed && !std::exchange(logged, true)) log_first_conflict(ino, Reason::kExists);
-    return {};
-  });
+  ETCFS_TRY(const std::set<Ino> changed, d_.foreign.select_changed(existing));
+  for (const Ino ino : changed) plan_.add_conflict(ino);
+  if (!changed.empty()) log_first_conflict(*changed.begin(), Reason::kExists);
+  return {};
 }
 
 // Such a creation is as good as discarded.
