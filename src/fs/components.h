@@ -165,8 +165,8 @@ struct Components : private FileHost {
                      lease, cache, damage, open_refs, runner, sharing, options.generation}};
   HostLocks* const host_locks = d.kernel.host_locks();
   UseLists use_lists{{d.kv, d.keys, d.guard, d.stream, d.membership, lifecycle, reader}};
-  DirectoryLocks directory_locks{
-      {coherence, host_locks, d.channel, lifecycle, reader, opens, use_lists, options.generation}};
+  DirectoryLocks directory_locks{{coherence, host_locks, d.channel, lifecycle, reader, opens,
+                                  use_lists, d.membership, options.generation}};
   DirectoryLockers directory_lockers{{host_locks, d.membership, directory_locks}};
 
   // lifetime/

@@ -73,10 +73,10 @@ bool DirectoryLockers::pay_for_search(Program& program) {
 }
 
 Result<void> DirectoryLockers::admit(const ProgramAccess& access) {
-  if (d_.locks.exposed().empty() && d_.locks.uncovered().empty()) return {};
+  if (d_.locks.exposed().empty() && (d_.locks.uncovered().empty() || is_alone(d_.membership)))
+    return {};
   const std::int32_t process = d_.host->process_of(access.thread);
   if (process == 0 || !must_search(program_of(process))) return {};
-  if (d_.locks.exposed().empty() && is_alone(d_.membership)) return {};
   const std::optional<OpenDirectories> open = d_.host->read_directories(access.thread);
   if (!open) return {};
   Program& program = program_of(process);
@@ -90,9 +90,14 @@ Result<void> DirectoryLockers::admit(const ProgramAccess& access) {
     program.spent = 0;
     program.opens = 0;
   }
-  for (const auto& [ino, mode] : open->locks)
-    if (mode != FlockMode::kNone) ETCFS_CHECK(d_.locks.claim(ino, mode, access));
-  return {};
+  Result<void> claimed;  // the kernel repeats the call only once after kStale
+  for (const auto& [ino, mode] : open->locks) {
+    if (mode == FlockMode::kNone) continue;
+    const Result<void> one = d_.locks.claim(ino, mode, access);
+    if (!one && one.error() != Reason::kStale) return one;
+    if (!one) claimed = one;
+  }
+  return claimed;
 }
 
 }  // namespace etcfs::fs

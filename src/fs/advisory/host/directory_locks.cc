@@ -5,6 +5,7 @@
 #include <vector>
 
 #include "base/log.h"
+#include "fs/lifecycle/lease_monitor.h"
 #include "input/values.h"
 
 namespace etcfs::fs {
@@ -141,6 +142,10 @@ void DirectoryLocks::on_list_changed(Ino ino) {
     reconcile_soon(ino);
   }
   classify(ino);
+}
+
+bool DirectoryLocks::needs_samples() const {
+  return !is_alone(d_.membership) || !directories_.empty() || !unproven_.empty();
 }
 
 void DirectoryLocks::on_sample(const FlockTable& table, Time began) {

@@ -10,6 +10,7 @@
 #include <optional>
 #include <set>
 
+#include "cluster/membership.h"
 #include "fs/advisory/host/flock_sampler.h"
 #include "fs/advisory/host/node_flock.h"
 #include "fs/advisory/host/use_lists.h"
@@ -29,6 +30,7 @@ class DirectoryLocks {
     const RecordReader& reader;
     const OpenFileTable& opens;
     UseLists& lists;
+    const cluster::Membership& membership;
     std::uint64_t generation;
   };
   explicit DirectoryLocks(const Deps& deps) : d_(deps) {}
@@ -72,6 +74,7 @@ class DirectoryLocks {
   void count_open(Ino ino);
   void count_close(Ino ino);
   void on_list_changed(Ino ino);
+  bool needs_samples() const;
   void on_sample(const FlockTable& table, Time began);
   Directory* note_held(Ino ino, FlockMode mode);
   static void end_exposure(Directory& directory);
@@ -88,7 +91,7 @@ class DirectoryLocks {
   bool may_lie_in(Ino ino, Ino directory) const;
 
   const Deps d_;
-  FlockSampler sampler_{d_.lifecycle, d_.host,
+  FlockSampler sampler_{d_.lifecycle, d_.host, [this] { return needs_samples(); },
                         [this](const FlockTable& table, Time began) { on_sample(table, began); }};
   std::map<Handle, Ino> handles_;
   std::map<Ino, unsigned> open_;          // handles, and opens in progress

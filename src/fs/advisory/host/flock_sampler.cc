@@ -64,9 +64,9 @@ void FlockSampler::run() {
       sleeps_until_ = {};
       continue;
     }
-    asked_ = false;
-    const std::uint64_t read = ++reads_begun_;
     last_read_ = rt::now();
+    if (!std::exchange(asked_, false) && !matters_()) continue;
+    const std::uint64_t read = ++reads_begun_;
     if (const std::optional<FlockTable> table = host_->read_flocks()) {
       least_pause_ = kPausePerHostLock * static_cast<std::int64_t>(table->host_locks);
       on_sample_(*table, last_read_);

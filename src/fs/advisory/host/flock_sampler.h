@@ -16,8 +16,13 @@ class FlockSampler {
  public:
   // `on_sample` gets the table and the time at which its read began. It must not block.
   using OnSample = std::function<void(const FlockTable&, Time)>;
-  FlockSampler(Lifecycle& lifecycle, HostLocks* host, OnSample on_sample)
-      : lifecycle_(lifecycle), host_(host), on_sample_(std::move(on_sample)) {}
+  // A routine read is omitted unless `matters`.
+  FlockSampler(Lifecycle& lifecycle, HostLocks* host, std::function<bool()> matters,
+               OnSample on_sample)
+      : lifecycle_(lifecycle),
+        host_(host),
+        matters_(std::move(matters)),
+        on_sample_(std::move(on_sample)) {}
 
   void note_opened(Handle handle);
   void note_closed(Handle handle) { opened_.erase(handle); }
@@ -32,6 +37,7 @@ class FlockSampler {
 
   Lifecycle& lifecycle_;
   HostLocks* const host_;
+  const std::function<bool()> matters_;
   const OnSample on_sample_;
   std::map<Handle, Time> opened_;  // handles ascend with time
   Time last_activity_{}, last_read_{};
