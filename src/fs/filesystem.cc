@@ -333,10 +333,7 @@ Result<Filesystem::Created> Filesystem::tmpfile(const Caller& caller, Ino parent
 
 Result<OpenReply> Filesystem::open(const Caller& caller, Ino ino, int open_flags) {
   if (writes(open_flags) || (open_flags & O_TRUNC)) ETCFS_CHECK(impl_->authorship.admit());
-  // The kernel empties the file without its lock, so a concurrent append can leave a wrong size.
-  if ((open_flags & O_TRUNC) && impl_->opens.has_writers(ino)) impl_->coherence.note_size_unknown(ino);
-  // SEEK_DATA would write them back later, and tar would find that the file has changed meanwhile.
-  if (!(open_flags & (O_ACCMODE | O_TRUNC | kOpenByDaemon))) impl_->coherence.clean_holes(ino);
+  if (!(open_flags & kOpenByDaemon)) impl_->coherence.before_open(ino, open_flags);
   const auto open = [&] { return tree_of(ino).open(caller, ino, open_flags & ~kOpenByDaemon); };
   // A snapshot may wait for the daemon's open, and the guard for that snapshot.
   return open_flags & kOpenByDaemon ? open() : volumes_->open_guard.admit(ino, open);

@@ -154,6 +154,16 @@ void KernelCoherence::invalidate_families(const std::function<bool(Family)>& cho
 
 // --- Open files
 
+// The kernel empties a file without its lock, so a concurrent append can leave a wrong size. A
+// reader's SEEK_DATA would write mapped holes back, and tar would find that the file has changed.
+void KernelCoherence::before_open(Ino file, int open_flags) {
+  if (open_flags & O_TRUNC) {
+    if (k_.d.opens.has_writers(file)) k_.sizes.note_unknown(file);
+  } else if (!writes(open_flags) && k_.holes.are_cached(file)) {
+    clean_mappings(file);
+  }
+}
+
 // A descriptor that can be mapped writable needs the exclusive lock if the kernel has pages, since
 // a store to one needs no request. The lock also shows whether another node has the file open.
 LockMode KernelCoherence::lock_to_open(Ino file, int open_flags) const {
@@ -294,10 +304,6 @@ void KernelCoherence::clean_mappings(Ino file) {
   const InodeRef inode = k_.d.cache.find_file(file);
   if (inode ? k_.copies.may_have_pages(*inode) : k_.copies.is_inherited(file))
     clean_pages(k_, {file});
-}
-
-void KernelCoherence::clean_holes(Ino file) {
-  if (k_.holes.are_cached(file)) clean_mappings(file);
 }
 
 bool KernelCoherence::frees_holes_for(Ino file, Reason failure, unsigned attempt) {

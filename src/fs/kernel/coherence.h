@@ -91,6 +91,7 @@ class KernelCoherence {
   void invalidate_families(const std::function<bool(Family)>& chosen);
 
   // Open files.
+  void before_open(Ino file, int open_flags);             // by a program; may block
   LockMode lock_to_open(Ino file, int open_flags) const;  // valid until the caller blocks
   bool must_bypass_cache(Ino file, int open_flags) const;
   void note_closing(Ino file);                  // a program's descriptor, which is still listed
@@ -126,7 +127,6 @@ class KernelCoherence {
   void write_back_mappings(Ino file);
   void write_back_mappings(Ino file, std::uint64_t offset, std::uint64_t length);
   void clean_mappings(Ino file);  // keeps the pages; needs the kernel's inode lock
-  void clean_holes(Ino file);     // the same, if a mapping may have stored into a hole
   // After a change has failed, under its pin: whether the room of the file's own holes may help.
   bool frees_holes_for(Ino file, Reason failure, unsigned attempt);
 
