@@ -28,7 +28,9 @@ from testbed.linux_calls import outcome
 TTL_S = float(os.environ.get("ETCFS_CHAOS_TTL") or 3)
 MODE = os.environ.get("ETCFS_CHAOS_MODE") or "redirect"
 AGENT = pathlib.Path(__file__).resolve().parent / "fence_kill.sh"
-MODE_ARGS = {"redirect": (), "in-place": ("--longest-request", "1"), "agent": ("--fence-agent", f"command:{AGENT}")}
+# With the agent, the test itself loses a write, and then checks how each file reports that.
+MODE_ARGS = {"redirect": (), "in-place": ("--longest-request", "1"),
+             "agent": ("--fence-agent", f"command:{AGENT}", "-o", "on-loss=continue")}
 GO_ON_S = TTL_S + 27  # fencing is the TTL and one commit; the rest is for a loaded machine
 CHAOS = str(pathlib.Path(chaos.__file__).resolve())
 
