@@ -75,8 +75,10 @@ TEST(LongDeletions, OtherFilesDoNotWaitForItsSteps) {
     d.a.kv().set_options({.latency_min = 10ms, .latency_max = 10ms});
     const std::int64_t records = d.stored("x");
     ASSERT_EQ(d.a.unlink("v/dense"), 0);
-    while (d.stored("x") == records) rt::sleep_for(1ms);
     const meta::CommitStream& stream = d.a.node().stream();
+    // The fsync rightly waits for the unlink, whose reply may still be on its way.
+    const StepNo unlinked = stream.last_of_operations();
+    while (d.stored("x") == records || stream.last_committed() < unlinked) rt::sleep_for(1ms);
     EXPECT_LE(stream.last_appended().v - stream.last_committed().v, 2U);
     const Time begin = rt::now();
     EXPECT_EQ(d.a.fsync(other), 0);
