@@ -83,7 +83,7 @@ TEST(Tenant, LocksThatARejoinTakesBackCountAgainstTheBudget) {
 // Each deleted link stores its file's record again.
 TEST(Tenant, DeletingTheLinksOfLargeInodesDoesNotFillEtcd) {
   constexpr std::int64_t kQuota = 4 * kMiB;
-  constexpr int kFiles = 40;
+  constexpr int kFiles = 16;
   const auto configure = [](daemon::NodeConfig& config) { config.etcd.quota_bytes = kQuota; };
   scenario({.configure = configure}, [](Cluster& cluster) {
     Mount& a = cluster.mount("a");
@@ -91,7 +91,7 @@ TEST(Tenant, DeletingTheLinksOfLargeInodesDoesNotFillEtcd) {
     for (int file = 0; file < kFiles; ++file) {
       const std::string path = fmt::format("tenant/{}", file);
       ASSERT_EQ(a.create(path), 0);
-      for (int link = 0; link < 20; ++link)
+      for (int link = 0; link < 50; ++link)
         ASSERT_EQ(a.link(path, fmt::format("tenant/link {} of {}", link, file)), 0);
       const Ino ino = a.stat(path).ino;
       const std::string value(60'000, 'v');

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Devices that fail, are full behind our back, or have other sectors.
 
-The image of the device lies on a tmpfs that has room for a part of it: writes beyond fail with an I/O error, until the
+The image of the device lies on a tmpfs that has room for a part of it: writes beyond fail with ENOSPC, until the
 tmpfs is made larger.
 """
 
@@ -65,7 +65,7 @@ class Failing(testbed.Case):
     device_size = "512M"
     bed_class = ThinBed
 
-    def test_each_descriptor_hears_once_and_nothing_is_silently_clean(self):
+    def test_each_descriptor_hears_of_it_and_nothing_is_silently_clean(self):
         with open(self.a / "safe", "wb") as f:
             f.write(b"safe")
             f.flush()
@@ -77,10 +77,10 @@ class Failing(testbed.Case):
         os.pwrite(second, b"x", 0)
         with self.assertRaises(OSError) as caught:
             os.fsync(first)
-        self.assertEqual(errno.EIO, caught.exception.errno)
+        self.assertEqual(errno.ENOSPC, caught.exception.errno)
         with self.assertRaises(OSError) as caught:
             os.fsync(second)
-        self.assertEqual(errno.EIO, caught.exception.errno)
+        self.assertEqual(errno.ENOSPC, caught.exception.errno)
         self.assertEqual(b"safe", (self.b / "safe").read_bytes())
         self.bed.give_room("600M")
         deadline = time.monotonic() + 20
@@ -90,7 +90,7 @@ class Failing(testbed.Case):
                 os.fsync(second)
                 break
             except OSError as e:
-                self.assertEqual(errno.EIO, e.errno)
+                self.assertEqual(errno.ENOSPC, e.errno)
                 self.assertLess(time.monotonic(), deadline)
                 time.sleep(0.2)
         os.pwrite(other, b"works", 0)
