@@ -54,7 +54,8 @@ MUTATIONS = [
     ("a stamp in flight is retired", "src/block/stamps/stamper.cc",
      "valid.writer.empty() && valid.stamp.generation <", "valid.stamp.generation <"),
     ("an unlock leaves mapped pages dirty", "src/fs/data/shared_memory.cc", "  d_.kernel.clean_mappings(ino);\n", ""),
-    ("an index is stored without its WAL", "src/fs/data/shared_memory.cc", "sync_files(neighbours)", "sync_files({})"),
+    ("an index is stored without its WAL", "src/fs/data/shared_memory.cc",
+     "sync_files({neighbours.begin(), neighbours.end()})", "sync_files({})"),
     ("an access time counts as a change", "src/fs/rejoin/inode_versions.cc", "a.atime = b.atime;", ""),
     ("a stamp is not made durable", "src/block/identity.cc", ".durable = true", ".durable = false"),
     ("a joining node stamps first", "src/block/stamps/stamper.cc",
@@ -836,8 +837,8 @@ add_directed(LOCK_MASTER_MUTATIONS, "scenario_test LockMaster")
 
 # What a volume's users store in etcd. The fifth field is as above.
 TENANT_MUTATIONS = [
-    ("tenant: a mapped store needs metadata", "src/fs/file/ops/file_writer.cc", "plan.mapped && ", "false && ",
-     "OnlyWrites"),
+    ("tenant: a mapped store needs metadata", "src/fs/file/ops/file_writer.cc",
+     "plan.mapped && demand.growth == 0", "false && demand.growth == 0", "OnlyWrites"),
     ("tenant: mapped stores have no bound", "src/fs/file/ops/file_writer.cc",
      "d_.ledger.admits_mapped_overwrite(inode)", "true", "MappedOverwrites"),
     ("tenant: snapshots have no lock budget", "src/fs/volumes/lock_budget.cc", "(*view)->record().volume", "VolumeId{}",
@@ -1107,10 +1108,10 @@ add_directed([
 add_directed([
     ("last close: an old retention stays old", "src/fs/kernel/inode_retainer.cc",
      "if (files_.open_by_user(ino)) retain", "if (false) retain", "MakesRoomAfter"),
-    ("last close: fallocate keeps its pin", "src/fs/data/range_ops.cc", "attempt)) continue;", "attempt)) {}",
-     "MakesRoomFor"),
-    ("last close: a write keeps its pin", "src/fs/data/write_op.cc", "attempt)) continue;", "attempt)) {}",
-     "MakesRoomFor"),
+    ("last close: fallocate keeps its pin", "src/fs/data/range_ops.cc", "d_.runner.may_find_space(",
+     "false && d_.runner.may_find_space(", "MakesRoomFor"),
+    ("last close: a write keeps its pin", "src/fs/data/write_op.cc", "d_.runner.may_find_space(",
+     "false && d_.runner.may_find_space(", "MakesRoomFor"),
 ], "scenario_test LastClose")
 add_directed([
     ("deletion: it keeps the lock", "src/fs/file/file_io.cc", "!gives_way || !gives_way()", "true", "ItGivesWay"),

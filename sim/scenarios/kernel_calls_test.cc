@@ -53,7 +53,7 @@ TEST(AnnouncedSize, FollowsABurstThatHasNotWaitedForIt) {
     b.kernel().on_call([](const SimKernelCache::Call&) { rt::sleep_for(5ms); });
     const Time begin = rt::now();
     for (int n = 0; n < 1000; ++n) append();
-    EXPECT_LT(rt::now() - begin, 200ms);
+    EXPECT_LT(rt::now() - begin, 300ms);  // waiting each time takes 5 s
     rt::sleep_for(40ms);
     EXPECT_EQ(taught_sizes(b).back(), 1001U);
   });

@@ -127,8 +127,10 @@ class MappedHoles(Base):
         os.truncate(self.a / "f", MIB)
         self.fill(BLOCK)
         expected = (b"n" * BLOCK).ljust(MIB, b"\0")
-        store = "import mmap, os, sys; mmap.mmap(os.open(sys.argv[1], os.O_RDWR), 0).write(b'n' * (1 << 20))"
-        self.assertEqual(-signal.SIGBUS, testbed.run([sys.executable, "-c", store, self.a / "f"], check=False).returncode)
+        store = "import mmap, sys; f = open(sys.argv[1], 'r+b'); m = mmap.mmap(f.fileno(), 0); "
+        ended = testbed.run([sys.executable, "-c", store + "m.write(b'n' * 4096); m.write(b'n')", self.a / "f"],
+                            check=False)
+        self.assertEqual(-signal.SIGBUS, ended.returncode)
         with open_raw(self.a / "f") as f:
             self.assertTrue(expected == os.pread(f.fileno(), MIB, 0) == (self.b / "f").read_bytes())
         self.bed.remount("a")
