@@ -47,7 +47,8 @@ class Service:
         device = f"{self.site.disk.path},ttl={TTL_S},power-saving"
         tls = ",ca=/etc/etcfs/ca.pem,cert=/etc/etcfs/client.pem,key=/etc/etcfs/client-key.pem"
         return guest.run(guides.step("nfs", name, {
-            tls: "", "/dev/disk/by-id/X": device, "etcd1,etcd2,etcd3": ETCD, "@nfs-server": f"@{self.server}"}), PATIENCE_S)
+            tls: "", "/dev/disk/by-id/X": device, "etcd1,etcd2,etcd3": ETCD,
+            "@nfs-server": f"@{self.server}"}), PATIENCE_S)
 
     def call(self, method: str, *arguments: object) -> dict:
         for program in self.programs.values():

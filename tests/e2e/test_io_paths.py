@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Calls that the kernel splits, or for which it sends a request of its own or none. The suite `interfaces` draws more."""
+"""Calls that the kernel splits, or for which it sends a request of its own or none."""
 
 import contextlib
 import itertools

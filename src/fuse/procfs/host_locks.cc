@@ -28,7 +28,7 @@ namespace {
 
 constexpr unsigned kMaxProcReaders = 16;
 constexpr Nanos kProcTimeout = 3s, kProxyTimeout = 1s;
-constexpr Nanos kThreadIdLifetime = 2s;  // an id is not used again so soon
+constexpr Nanos kProcessOfThreadLifetime = 2s;  // an id is not used again so soon
 
 std::atomic<std::int32_t> proxy_thread_id{0};
 
@@ -201,7 +201,7 @@ std::int32_t HostLocks::process_of(std::int32_t thread) {
   if (thread <= 0) return 0;
   if (rt::now() >= processes_expire_) {
     processes_.clear();
-    processes_expire_ = rt::now() + kThreadIdLifetime;
+    processes_expire_ = rt::now() + kProcessOfThreadLifetime;
   }
   const auto [known, is_new] = processes_.try_emplace(thread, 0);
   if (is_new)
