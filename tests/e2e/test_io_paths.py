@@ -1,6 +1,7 @@
 #!/usr/bin/env python3
 """Calls that the kernel splits, or for which it sends a request of its own or none."""
 
+import concurrent.futures
 import contextlib
 import itertools
 import mmap
@@ -11,6 +12,7 @@ import struct
 import subprocess
 import tarfile
 import threading
+import time
 
 import testbed
 from io_calls import syscalls
@@ -165,6 +167,21 @@ class Appends(Paths):
                 for n, record in enumerate(records):
                     self.assertEqual(len(record), write(syscalls.vectored, descriptors[n % 2], record, 0, RWF_APPEND))
                 self.assert_content(b"".join(records), *paths)
+
+    def test_rwf_append_loses_no_record_while_the_lock_moves(self):
+        def append(path, tag):
+            with opened(path, os.O_WRONLY) as fd:
+                for number in range(60):
+                    os.pwritev(fd, [b"%s%98d\n" % (tag, number)], 0, RWF_APPEND)
+                    time.sleep(0.002)
+
+        expected = sorted(b"%s%98d" % (tag, number) for tag in (b"a", b"b") for number in range(60))
+        for number in range(10):
+            paths = [top / f"log{number}" for top in (self.a, self.b)]
+            paths[0].touch()
+            with concurrent.futures.ThreadPoolExecutor(2) as pool:
+                list(pool.map(append, paths, (b"a", b"b")))
+            self.assertEqual(expected, sorted(paths[0].read_bytes().splitlines()))
 
     def test_a_plain_write_at_a_stale_end_stays_there(self):
         on_a, on_b = self.new()

@@ -22,22 +22,39 @@ Result<std::size_t> WriteOp::write(const Caller& caller, Ino ino, Handle handle,
   KernelCoherence::Write request(d_.kernel, ino, handle, w);
   w.sync_follows = (flags.sync || flags.dsync) && !request.direct();
   if ((flags.sync || flags.dsync) && request.direct()) d_.syncer.join_forwarded_commit(ino);
-  const auto routed = [&]() -> Result<std::size_t> {
-    ETCFS_CHECK(request.begin());
-    if (request.depends_on_call()) {
-      ETCFS_TRY(w.append, request.ask_caller(caller.pid));
-    }
-    if (const std::optional<Reason> refusal = request.refusal_of_call()) return *refusal;
-    return d_.router.run(
-        Router::of_write(ino, w, request.direct() && !request.continues_append()),
-        [&](Router::Remote& remote) { return remote.write(caller, handle, request, w); },
-        [&] { return write_here(caller, ino, handle, request, w, buffer); });
-  };
-  const Result<std::size_t> written = routed();
+  const Result<void> begun = request.begin();
+  const Result<std::size_t> written =
+      begun ? route(caller, ino, handle, request, w, buffer) : begun.error();
   if (written && !w.mapped) d_.body.announce_growth(ino);
   // The next epoch repeats a fenced write.
   if (!written && !w.mapped && written.error() != Reason::kFenced) request.refuse(written.error());
   return written;
+}
+
+// Whether the call appends must be known before it is forwarded, and decides if it may be. Another
+// node can come between the kernel's offset and the write whenever this waits for the lock.
+Result<std::size_t> WriteOp::route(const Caller& caller, Ino ino, Handle handle,
+                                   KernelCoherence::Write& request, WriteRequest& w,
+                                   block::Buffer* buffer) {
+  const auto here = [&]() -> Result<std::size_t> {
+    const Result<std::size_t> written = write_here(caller, ino, handle, request, w, buffer);
+    const bool rerouted = !written && written.error() == Reason::kRerouted;
+    return rerouted ? Reason::kRetry : written;
+  };
+  for (;;) {
+    if (request.depends_on_call()) {
+      ETCFS_TRY(w.append, request.ask_caller(caller.pid));
+    }
+    if (const std::optional<Reason> refusal = request.refusal_of_call()) return *refusal;
+    const Result<std::size_t> written = d_.router.run(
+        Router::of_write(ino, w, request.direct() && !request.continues_append()),
+        [&](Router::Remote& remote) -> forward::Forwarded<std::size_t> {
+          if (request.depends_on_call()) return std::nullopt;
+          return remote.write(caller, handle, request, w);
+        },
+        here);
+    if (written || written.error() != Reason::kRetry) return written;
+  }
 }
 
 Result<std::size_t> WriteOp::write_here(const Caller& caller, Ino ino, Handle handle,

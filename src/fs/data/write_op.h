@@ -31,6 +31,9 @@ class WriteOp {
                             block::Buffer* buffer);
 
  private:
+  Result<std::size_t> route(const Caller& caller, Ino ino, Handle handle,
+                            KernelCoherence::Write& request, WriteRequest& w,
+                            block::Buffer* buffer);
   Result<std::size_t> write_here(const Caller& caller, Ino ino, Handle handle,
                                  KernelCoherence::Write& request, WriteRequest& w,
                                  block::Buffer* buffer);

@@ -143,6 +143,10 @@ bool KernelCoherence::Write::depends_on_call() const {
   if (asked_ || w_.mapped) return false;
   if (!w_.append && k_.split_appends.expects_more(ino_)) return true;
   const InodeRef file = locked_file();
+  // The lock is on its way to another node, which will outdate the kernel's size.
+  if (const InodeRef leaving = file ? nullptr : k_.d.cache.find_file(ino_);
+      leaving && w_.offset == leaving->size())
+    return true;
   if (!file || w_.offset != file->size())
     return w_.append || k_.sizes.may_have_been(ino_, w_.offset);
   if (w_.append) return false;
