@@ -82,11 +82,14 @@ void write(Request& req) {
   const auto& in = req.arg<fuse_write_in>();
   note_transfer(req, (in.write_flags & FUSE_WRITE_LOCKOWNER) != 0, in.offset);
   const fs::WriteFlags flags = to_write_flags(in);
+  if (const int error = flags.append ? req.refusal_of_earlier_part() : 0) return req.error(error);
   block::Buffer* const buffer = req.written();
   const auto bytes = buffer ? std::span<const std::byte>(buffer->data(), in.size)
                             : std::as_bytes(std::span(req.after(sizeof in), in.size));
   const Result<std::size_t> done =
       req.fs().write(req.caller(), req.ino(), in.fh, in.offset, bytes, flags, buffer);
+  if (!done && flags.append && done.error() != Reason::kFenced)
+    req.refuse_later_parts(errno_of(done.error()));
   if (!done) return req.error(done.error());
   req.note_stored();
   metrics::add(metrics::Counter::kWrittenBytes, *done);

@@ -65,6 +65,8 @@ class Request {
 
   void set_umask(std::uint32_t mask) { caller_.umask = mask; }
   void note_stored() { connection_.write_order.remove(header_); }  // the next part may follow
+  void refuse_later_parts(int error) { connection_.write_order.refuse_later_parts(header_, error); }
+  int refusal_of_earlier_part() const { return connection_.write_order.refusal_of(header_); }
   std::set<fs::Handle>& failed_writers() const { return connection_.failed_writers; }
   // True if the handler has sent no reply, because the node's epoch was over before it began.
   bool must_repeat() const { return must_repeat_; }

@@ -6,9 +6,11 @@
 #pragma once
 
 #include <cstdint>
+#include <map>
 #include <optional>
 #include <set>
 #include <tuple>
+#include <utility>
 
 #include "fuse/protocol.h"
 #include "rt/rt.h"
@@ -35,8 +37,23 @@ class WriteOrder {
   bool remove(const fuse_in_header& request) {
     const auto part = part_of(request);
     if (!part || unstored_.erase(*part) == 0) return false;
+    const std::uint64_t handle = std::get<0>(*part);
+    const auto next = unstored_.lower_bound({handle, 0, 0});
+    if (next == unstored_.end() || std::get<0>(*next) != handle) refused_.erase(handle);
     wake();
     return true;
+  }
+
+  // An append has failed. The kernel runs one append of a file at a time, so the descriptor's
+  // other unstored writes are later parts of that call. They must not take its place.
+  void refuse_later_parts(const fuse_in_header& request, int error) {
+    if (const auto part = part_of(request))
+      refused_[std::get<0>(*part)] = {request.unique & ~kResent, error};
+  }
+  int refusal_of(const fuse_in_header& request) const {  // 0: none
+    const auto it = refused_.find(argument<fuse_write_in>(request).fh);
+    const bool later = it != refused_.end() && (request.unique & ~kResent) > it->second.first;
+    return later && part_of(request) ? it->second.second : 0;
   }
 
  private:
@@ -51,6 +68,7 @@ class WriteOrder {
   }
 
   std::set<Part> unstored_;
+  std::map<std::uint64_t, std::pair<std::uint64_t, int>> refused_;  // handle: number, error
   rt::Condition changed_;
 };
 
