@@ -257,7 +257,13 @@ void KernelCoherence::wait_for_release(Ino file) { k_.gate.wait_for_end(file); }
 // size in the kernel, it removes no more than the failed call has added.
 KernelCoherence::Truncater KernelCoherence::truncater(const Caller& caller, Ino file,
                                                       const SetAttr& sent) {
-  const bool suspect = sent.after_failed_write && k_.sizes.may_be_stale(file);
+  const InodeRef locked = k_.d.cache.find_locked(file);
+  const bool stale =
+      !locked || k_.sizes.may_be_stale(file) || k_.d.cache.is_changed_by_peers(file.family());
+  // The kernel would have sent the size that the file has.
+  if (!stale && !sent.after_failed_write && *sent.size != locked->size())
+    return Truncater::kProgram;
+  const bool suspect = sent.after_failed_write && stale;
   const std::optional<bool> by_kernel = k_.d.kernel.truncates_after_write(caller.pid);
   if (by_kernel) return *by_kernel ? Truncater::kKernel : Truncater::kProgram;
   return suspect ? Truncater::kEither : Truncater::kProgram;
