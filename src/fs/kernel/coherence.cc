@@ -200,6 +200,7 @@ std::optional<std::uint64_t> KernelCoherence::cached_size(Ino file) const {
 void KernelCoherence::note_opened(const InodeState& file,
                                   std::optional<std::uint64_t> size_at_arrival) {
   if (size_at_arrival != file.size()) k_.sizes.note_unknown(file.ino);
+  if (k_.d.opens.has_writers(file.ino)) k_.sizes.note_new_writer(file.ino);
 }
 
 bool KernelCoherence::has_current_size(Ino file) const { return k_.sizes.is_current(file); }

@@ -160,9 +160,9 @@ bool KernelCoherence::Write::depends_on_call() const {
 Result<bool> KernelCoherence::Write::ask_caller(std::int32_t thread) {
   using enum KernelCache::Placement;
   asked_ = true;
-  // The submitter of an asynchronous overwrite may never sleep.
-  const Nanos patience = bypassed_ && !w_.append ? 100ms : 1s;
-  const KernelCache::Placement placement = k_.d.kernel.placement_of(thread, ino_, patience);
+  // An asynchronous submitter may never sleep, but a synchronous one may only be preempted.
+  constexpr Nanos kPatience = 1s;
+  const KernelCache::Placement placement = k_.d.kernel.placement_of(thread, ino_, kPatience);
   if (placement == kAtOffset) ETCFS_CHECK(k_.d.opens.check_overwrite(handle_));
   if (placement == kAtEnd || placement == kAtOffset) return placement == kAtEnd;
   const InodeRef file = placement == kHidden && w_.append ? locked_file() : nullptr;

@@ -90,7 +90,7 @@ Result<AttrReply> SizeRefresher::being_taught(Ino ino) const {
 }
 
 void SizeRefresher::note_opened(Ino ino, std::optional<std::uint64_t> size) {
-  doubt(ino, size.value_or(0));
+  note_new_writer(ino);
   std::uint64_t& known = d_.opens.kernel_size(ino)->size_;
   if (known == KernelSize::kCurrent) known = size.value_or(KernelSize::kUnknown);
 }

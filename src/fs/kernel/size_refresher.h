@@ -56,6 +56,8 @@ class SizeRefresher {
   bool may_be_stale(Ino ino) const { return lowest(ino) != kNoStaleSize; }
   bool may_have_been(Ino ino, std::uint64_t stale_size) const { return stale_size >= lowest(ino); }
   void note_write(Ino ino, std::uint64_t end);  // it has succeeded; `end` is by the kernel's offset
+  // The kernel's size comes from a lookup, and the lock may have left and returned since.
+  void note_new_writer(Ino ino) { doubt(ino, 0); }
   void note_closed(Ino ino) { lowest_.erase(ino); }
 
  private:
