@@ -492,7 +492,7 @@ VOLUME_MUTATIONS = [
      "ledger.owner_fits(id, charge)", "true", "ChownNeedsRoom"),
     ("owners: chown leaves dirty data behind", LEDGER,
      "    add_delayed(receivers.at(i), delayed);\n", "", "ChownMovesDirty"),
-    ("owners: a new process misses the marks", "src/fs/filesystem.cc",
+    ("owners: a new process misses the marks", "src/fs/filesystem_lifecycle.cc",
      "  ETCFS_CHECK(c.escrow.load_marks());\n", "", "ANewProcessContinues"),
     ("owners: a successor forgets its usage", ESCROW,
      "if (d_.ledger.counts_any_owners())", "if (false)", "ANewProcessContinues"),

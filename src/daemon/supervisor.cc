@@ -26,6 +26,7 @@
 #include "daemon/environment/oom_score.h"
 #include "fuse/recovery/mount_guard.h"
 #include "fuse/recovery/request_journal.h"
+#include "os/descriptor_messages.h"
 #include "os/detached_mount.h"
 #include "os/namespace_pin.h"
 
@@ -223,6 +224,7 @@ Supervised with_descriptors(Supervised supervised) {
     fuse::requeue_unjournaled_requests(supervised.fuse_fd);
   }
   if (supervised.request_journal < 0) supervised.request_journal = memory_file();
+  if (supervised.proxy_store < 0) supervised.proxy_store = os::open_descriptor_store();
   return supervised;
 }
 

@@ -18,6 +18,7 @@ struct Supervised {
   int memory[2] = {-1, -1};   // memory files: one holds what the last process has left
   int request_journal = -1;   // see fuse::RequestJournal
   int barrier[2] = {-1, -1};  // connection and journal of a fuse::SyncBarrier; may be unused
+  int proxy_store = -1;       // see fuse::LockProxies
   int watchdog = -1;          // see fuse::MountGuard
   bool goes_on = false;       // another process has served the mount
   bool give_up = false;       // it has died too often on what is there

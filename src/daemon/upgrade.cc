@@ -16,6 +16,7 @@
 #include "base/log.h"
 #include "base/memory_file.h"
 #include "meta/schema/features.h"
+#include "os/descriptor_messages.h"
 
 namespace etcfs::daemon {
 namespace {
@@ -24,6 +25,7 @@ constexpr const char* kGoOn =
     "ETCFS_GO_ON";  // three descriptors, 1 for the background, directory, node, mount point
 constexpr const char* kJournal = "ETCFS_REQUEST_JOURNAL";  // descriptor, last_to_serve()
 constexpr const char* kBarrier = "ETCFS_SYNC_BARRIER";     // two descriptors
+constexpr const char* kProxyStore = "ETCFS_PROXY_STORE";   // descriptor
 constexpr const char* kLayout = "ETCFS_MEMORY_LAYOUT";
 constexpr const char* kUuid = "ETCFS_MOUNTED_UUID";
 constexpr std::size_t kLayoutWord = MemoryFile::kWords;  // the first behind the named ones
@@ -40,6 +42,8 @@ std::uint64_t layout_of(int fd) { return word_of(fd, kLayoutWord); }
 constexpr const char* kAclSuffix = "+acl";
 // Follows if the mount has a sync barrier. Release 0.2 would not serve it, and sync would hang.
 constexpr std::string_view kBarrierLayoutSuffix = "+barrier";
+// Follows while the node has proxies for directory locks. Release 0.4 would never release them.
+constexpr std::string_view kProxiesLayoutSuffix = "+proxies";
 
 // 0 on failure.
 std::uint64_t our_layout() {
@@ -89,6 +93,14 @@ void inherit_barrier(Supervised& supervised) {
   for (int fd : supervised.barrier) ::fcntl(fd, F_SETFD, FD_CLOEXEC);
 }
 
+int inherited_proxy_store() {
+  const char* text = std::getenv(kProxyStore);
+  int fd = -1;
+  if (!text || std::sscanf(text, "%d", &fd) != 1) return -1;
+  ::unsetenv(kProxyStore);
+  return ::fcntl(fd, F_SETFD, FD_CLOEXEC) == 0 ? fd : -1;
+}
+
 }  // namespace
 
 std::string uuid_of(const Supervised& supervised) {
@@ -123,6 +135,7 @@ bool Program::can_replace_us(const Supervised& supervised) const {
                                  word_of(supervised.memory[1], MemoryFile::kMountFeatures);
   std::string wanted = std::to_string(layout) + (features & meta::kFeatureAcl ? kAclSuffix : "");
   if (has_barrier(supervised)) wanted += kBarrierLayoutSuffix;
+  if (os::has_message(supervised.proxy_store)) wanted += kProxiesLayoutSuffix;
   const pid_t child = ::fork();
   if (child == 0) {
     ::setenv(kLayout, wanted.c_str(), 1);
@@ -153,6 +166,10 @@ void Program::become(const Supervised& s, const std::string& mountpoint, const s
     for (int fd : s.barrier) inherit(fd);
     ::setenv(kBarrier, fmt::format("{} {}", s.barrier[0], s.barrier[1]).c_str(), 1);
   }
+  if (os::has_message(s.proxy_store)) {
+    inherit(s.proxy_store);
+    ::setenv(kProxyStore, std::to_string(s.proxy_store).c_str(), 1);
+  }
   const std::string left = std::to_string(s.fuse_fd) + ' ' + std::to_string(s.memory[0]) + ' ' +
                            std::to_string(s.memory[1]) + ' ' + (background ? '1' : '0') + ' ' +
                            directory_ + '\n' + node + '\n' + mountpoint;
@@ -161,6 +178,7 @@ void Program::become(const Supervised& s, const std::string& mountpoint, const s
   ETCFS_LOG_ERROR("reload failed: the new program cannot be started; the old one keeps running",
                   log::field("path", path_), log::field("error", std::strerror(errno)));
   ::unsetenv(kGoOn);
+  (void)inherited_proxy_store();
 }
 
 std::optional<Continued> continued() {
@@ -184,6 +202,7 @@ std::optional<Continued> continued() {
     ::fcntl(fd, F_SETFD, FD_CLOEXEC);
   out.supervised.request_journal = inherited_journal(out.supervised);
   inherit_barrier(out.supervised);
+  out.supervised.proxy_store = inherited_proxy_store();
   return out;
 }
 
@@ -196,7 +215,8 @@ std::optional<int> asked_for_layout() {
   const char* text = std::getenv(kLayout);
   if (!text) return std::nullopt;
   std::string_view wanted = text;
-  if (wanted.ends_with(kBarrierLayoutSuffix)) wanted.remove_suffix(kBarrierLayoutSuffix.size());
+  for (const std::string_view suffix : {kProxiesLayoutSuffix, kBarrierLayoutSuffix})
+    if (wanted.ends_with(suffix)) wanted.remove_suffix(suffix.size());
   const std::string ours = std::to_string(our_layout());
   return ours == wanted || ours + kAclSuffix == wanted ? 0 : 1;
 }

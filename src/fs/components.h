@@ -165,9 +165,9 @@ struct Components : private FileHost {
                      lease, cache, damage, open_refs, runner, sharing, options.generation}};
   HostLocks* const host_locks = d.kernel.host_locks();
   UseLists use_lists{{d.kv, d.keys, d.guard, d.stream, d.membership, lifecycle, reader}};
-  DirectoryLocks directory_locks{{coherence, host_locks, d.channel, lifecycle, reader, opens,
-                                  use_lists, d.membership, options.generation}};
-  DirectoryLockers directory_lockers{{host_locks, d.membership, directory_locks}};
+  DirectoryLocks directory_locks{{coherence, host_locks, options.processes, d.channel, lifecycle,
+                                  reader, opens, io, use_lists, d.membership, options.generation}};
+  DirectoryLockers directory_lockers{{host_locks, directory_locks}};
 
   // lifetime/
   InodeDeleter deleter{
@@ -256,7 +256,7 @@ struct Components : private FileHost {
   ReadOp read_op{{coherence, data_body, runner, router}};
   WriteOp write_op{{coherence, data_body, lease, reply_cache, runner, router, syncer}};
   SharedMemory shared_memory{
-      {coherence, host_locks, lifecycle, cache, opens, advisory, use_lists, syncer}};
+      {coherence, host_locks, lifecycle, lease, cache, opens, advisory, use_lists, syncer}};
   HandleOps handle_ops{{coherence, data_body, lifecycle, lease, opens, reply_cache, runner,
                         advisory, opener, router, shared_memory, options.processes}};
   RangeOps range_ops{{coherence, data_body, lease, opens, reply_cache, runner, syncer,
@@ -280,6 +280,7 @@ struct Components : private FileHost {
   MarkSweeper mark_sweeper{{d.keys, d.stream, lifecycle, reader, opens, options.processes}};
   const Rejoin::Deps rejoins{{d.kv, d.keys, d.guard, reader, d.super.overwrite},
                              {lifecycle, advisory, opens},
+                             directory_locks,
                              {store, cache, opens, runner, writer, deleter, reaper},
                              d.stream,
                              io,

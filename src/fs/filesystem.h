@@ -131,6 +131,8 @@ class Filesystem {
   void close_unanswered(Handle handle);       // whose open is answered with an error
   // For a change that the kernel believes to have failed. Runs in the background.
   void invalidate_kernel_copy(Ino ino);
+  // Precedes the error of a WRITE that has not reached write(). Blocks.
+  void write_refused(Ino ino, std::uint64_t offset, std::uint64_t length, WriteFlags flags);
   // Refuses new operations, waits for running ones, writes all data back; blocks. An error: some
   // data could not be written, and is lost with the node.
   Result<void> stop();
@@ -145,6 +147,7 @@ class Filesystem {
   // The kernel has accepted an entry of `ino` in `parent`, or Ino{} if the entry has no name. The
   // inode stays usable until forget() has balanced all such calls. Neither blocks.
   void add_reference(Ino ino, Ino parent);
+  void add_reference(const Entry& entry, Ino parent);  // also notes its attributes
   void forget(Ino ino, std::uint64_t lookups);
   Result<AttrReply> getattr(Ino ino);  // of the root: in every state
   // For KernelCache::teach_size() and on its way there (the root): without a lock, and does not

@@ -56,7 +56,7 @@ fuse_entry_out entry_again(fs::Filesystem& fs, const fuse_in_header& header, Ino
     entry.attr.nlink = 1;
     entry.attr.mode = mode_of(header);
   }
-  fs.add_reference(ino, to_ino(header.nodeid));
+  fs.add_reference(entry, to_ino(header.nodeid));
   return to_entry_out(entry);
 }
 

@@ -78,9 +78,9 @@ bool is_exiting(std::int32_t tid) {
 
 // Like /proc/TID/stat, this file blocks during an execve(2). A thread that awaits a reply is past
 // that or before it, but the number of an abandoned caller may have passed to another thread.
-std::optional<SystemCall> await_system_call(std::int32_t tid, Nanos patience) {
+std::optional<SystemCall> await_system_call(std::int32_t tid) {
   if (tid <= 0) return std::nullopt;
-  const Time deadline = rt::now() + patience;
+  const Time deadline = rt::now() + 1s;
   std::string text;
   for (Nanos pause = 10us; !rt::cancelled(); pause = std::min<Nanos>(2 * pause, 1ms)) {
     text = read_proc(tid, "syscall");

@@ -25,9 +25,8 @@ struct SystemCall {
   std::array<std::uint64_t, 6> arguments{};
 };
 // The call in which the thread waits for its reply. Absent if the thread is not visible. Blocks the
-// fiber until the thread has gone to sleep.
-std::optional<SystemCall> await_system_call(std::int32_t tid,
-                                            Nanos patience = std::chrono::seconds(1));
+// fiber until the thread has gone to sleep, but for a second at most.
+std::optional<SystemCall> await_system_call(std::int32_t tid);
 
 // Absent if the thread is not visible, or if it acts under another identity than its own, as
 // overlayfs and the kernel's NFS server do. `uid` is the one in the request.

@@ -25,8 +25,8 @@ bool admit(Request& req) {
   if (!access || req.options().local_locks) return true;
   const Result<void> admitted = req.fs().admit(*access);
   if (admitted) return true;
+  if (admitted.error() != Reason::kFenced) note_refused(req.fs(), req.header());
   req.error(admitted.error());
-  if (req.opcode() == FUSE_WRITE && !req.must_repeat()) req.fs().invalidate_kernel_copy(req.ino());
   return false;
 }
 

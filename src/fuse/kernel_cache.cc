@@ -366,6 +366,19 @@ bool KernelCache::teach_size(Ino ino, std::uint64_t size, Time deadline) {
   return t->known;
 }
 
+void KernelCache::teach_permissions(Ino ino, Time deadline) {
+  if (impl_->descriptor < 0) return;
+  const auto over = std::make_shared<std::atomic<bool>>(false);
+  const auto ended = std::make_shared<rt::Future<bool>>();
+  impl_->sizes.submit([impl = impl_, mount = impl_->mount, ino, over, ended] {
+    ask_for_permissions(mount, ino, [over] { return over->load(); });
+    impl->post([ended] { ended->set(true); });
+  });
+  const rt::WaitScope wait_scope(rt::WaitCause::kKernel);
+  ended->wait_until(deadline);
+  *over = true;
+}
+
 bool KernelCache::has_inode(Ino ino) { return impl_->evictions.has_inode(ino); }
 
 // The root is always in use, so pruning it only tests for the notification.

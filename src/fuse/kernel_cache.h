@@ -57,6 +57,7 @@ class KernelCache final : public fs::KernelCache {
   void break_leases(Ino file, bool writes) override;
   HostLocks* host_locks() override { return &host_locks_; }
   bool teach_size(Ino ino, std::uint64_t size, Time deadline) override;
+  void teach_permissions(Ino ino, Time deadline) override;
   void prune(std::vector<Ino> inodes) override;
   bool has_inode(Ino ino) override;
   void expect_eviction(Ino file, std::uint64_t size) override { evictions().note_cached(file, size); }
@@ -66,7 +67,7 @@ class KernelCache final : public fs::KernelCache {
   bool only_inspects(std::int32_t pid) const override;
   bool only_checks_permissions(std::int32_t pid) const override;
   bool checks_target_directory(std::int32_t pid) const override;
-  Placement placement_of(std::int32_t pid, Ino file, Nanos patience) const override;
+  Placement placement_of(std::int32_t pid, const SentWrite& write) override;
   std::optional<bool> truncates_after_write(std::int32_t pid) const override;
   bool is_faulting(std::int32_t pid) const override;
   bool maps_direct() const override;
@@ -77,6 +78,7 @@ class KernelCache final : public fs::KernelCache {
   rt::Runtime& runtime_;
   std::shared_ptr<Impl> impl_;  // shared with the threads
   HostLocks host_locks_{runtime_};
+  ProcThreads buffer_readers_{runtime_, "call-buffers", 4};
 };
 
 }  // namespace etcfs::fuse

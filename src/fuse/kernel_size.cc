@@ -14,6 +14,7 @@
 #include <mutex>
 #include <optional>
 #include <thread>
+#include <tuple>
 
 #include "base/assert.h"
 #include "base/log.h"
@@ -124,6 +125,17 @@ bool look_until_known(const OwnMount& mount, Ino ino, std::chrono::microseconds 
   return known.value_or(false);
 }
 
+// Until the kernel's copy of `part` equals the answer.
+template <class Part>
+bool ask_until_applied(const OwnMount& mount, Ino ino, std::chrono::microseconds longest_pause,
+                       const std::function<bool()>& over, Part part) {
+  return look_until_known(mount, ino, longest_pause, over, [part](int fd) -> std::optional<bool> {
+    const auto answered = look_at(fd, AT_STATX_FORCE_SYNC), has = look_at(fd, AT_STATX_DONT_SYNC);
+    if (!answered || !has) return std::nullopt;
+    return part(*answered) == part(*has);
+  });
+}
+
 }  // namespace
 
 bool write_pages_back(const OwnMount& mount, Ino ino) {
@@ -165,10 +177,13 @@ bool is_own_question(std::int32_t tid) {
 }
 
 bool ask_for_size(const OwnMount& mount, Ino ino, const std::function<bool()>& over) {
-  return look_until_known(mount, ino, kLongestPause, over, [](int fd) -> std::optional<bool> {
-    const auto answered = look_at(fd, AT_STATX_FORCE_SYNC), has = look_at(fd, AT_STATX_DONT_SYNC);
-    if (!answered || !has) return std::nullopt;
-    return answered->stx_size == has->stx_size;
+  return ask_until_applied(mount, ino, kLongestPause, over,
+                           [](const struct statx& s) { return s.stx_size; });
+}
+
+bool ask_for_permissions(const OwnMount& mount, Ino ino, const std::function<bool()>& over) {
+  return ask_until_applied(mount, ino, kLook, over, [](const struct statx& s) {
+    return std::tuple(s.stx_mode, s.stx_uid, s.stx_gid);
   });
 }
 

@@ -28,6 +28,9 @@ bool ask_for_size(const OwnMount& mount, Ino ino, const std::function<bool()>& o
 bool watch_size(const OwnMount& mount, Ino ino, std::uint64_t size,
                 const std::function<bool()>& over);
 
+// Like ask_for_size(), for the mode and the owner.
+bool ask_for_permissions(const OwnMount& mount, Ino ino, const std::function<bool()>& over);
+
 // Opens the file in the same way and waits until the kernel has sent its dirty pages. Blocks the
 // thread.
 bool write_pages_back(const OwnMount& mount, Ino ino);

@@ -42,19 +42,19 @@ void list(Request& req) {
   if (!hidden) return req.error(hidden.error());
   std::vector<std::byte> buffer(std::min<std::size_t>(in.size, kMaxTransfer));
   DirPacker packer(buffer.data(), buffer.size(), plus);
-  std::vector<Ino> referenced;
+  std::vector<fs::Entry> referenced;
   const Result<void> done =
       req.fs().readdir(req.ino(), in.fh, in.offset, plus, [&](const fs::DirItem& item) {
         if (item.name == "." && hidden->has_value())
           packer.add(
               {meta::kSnapshotsName, (*hidden)->ino, fs::FileType::kDirectory, item.next_offset});
         if (!packer.add(item)) return false;
-        if (item.entry) referenced.push_back(item.entry->ino);
+        if (item.entry) referenced.push_back(*item.entry);
         return true;
       });
   if (!done) return req.error(done.error());
   if (!req.bytes(std::span<const std::byte>(buffer.data(), packer.bytes()))) return;
-  for (const Ino child : referenced) req.fs().add_reference(child, req.ino());
+  for (const fs::Entry& child : referenced) req.fs().add_reference(child, req.ino());
 }
 
 void releasedir(Request& req) {

@@ -25,7 +25,7 @@ void reply_created(Request& req, const Result<fs::Filesystem::Created>& made) {
   } out{to_entry_out(made->entry), to_open_out(made->open)};
   static_assert(sizeof out == sizeof(fuse_entry_out) + sizeof(fuse_open_out));
   if (req.payload(out))
-    req.fs().add_reference(ino, req.ino());
+    req.fs().add_reference(made->entry, req.ino());
   else
     (void)req.fs().release(ino, made->open.handle, 0);
 }

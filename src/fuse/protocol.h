@@ -56,16 +56,14 @@ const T& argument(const fuse_in_header& header) {
   return *reinterpret_cast<const T*>(&header + 1);
 }
 
-// True if the request changes the filesystem, takes a lock, or confirms that changes are durable.
-inline bool is_change(const fuse_in_header& request) {
-  switch (request.opcode) {
-    case FUSE_OPEN:
-      return (argument<fuse_open_in>(request).flags & (O_ACCMODE | O_TRUNC)) != O_RDONLY;
-    case FUSE_SETLK:
-    case FUSE_SETLKW:
-      return argument<fuse_lk_in>(request).lk.type != F_UNLCK;
-    case FUSE_IOCTL:
-      return (_IOC_DIR(argument<fuse_ioctl_in>(request).cmd) & _IOC_WRITE) != 0;
+inline bool is_mapped_write(const fuse_in_header& request) {
+  return request.opcode == FUSE_WRITE &&
+         (argument<fuse_write_in>(request).write_flags & FUSE_WRITE_CACHE) != 0;
+}
+
+// True if every request with this opcode changes data, attributes or names.
+constexpr bool changes_tree(std::uint32_t opcode) {
+  switch (opcode) {
     case FUSE_WRITE:
     case FUSE_SETATTR:
     case FUSE_FALLOCATE:
@@ -82,11 +80,27 @@ inline bool is_change(const fuse_in_header& request) {
     case FUSE_RENAME2:
     case FUSE_SETXATTR:
     case FUSE_REMOVEXATTR:
+      return true;
+    default:
+      return false;
+  }
+}
+
+// True if the request changes the filesystem, takes a lock, or confirms that changes are durable.
+inline bool is_change(const fuse_in_header& request) {
+  switch (request.opcode) {
+    case FUSE_OPEN:
+      return (argument<fuse_open_in>(request).flags & (O_ACCMODE | O_TRUNC)) != O_RDONLY;
+    case FUSE_SETLK:
+    case FUSE_SETLKW:
+      return argument<fuse_lk_in>(request).lk.type != F_UNLCK;
+    case FUSE_IOCTL:
+      return (_IOC_DIR(argument<fuse_ioctl_in>(request).cmd) & _IOC_WRITE) != 0;
     case FUSE_FSYNC:
     case FUSE_FSYNCDIR:
       return true;
     default:
-      return false;
+      return changes_tree(request.opcode);
   }
 }
 

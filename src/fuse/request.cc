@@ -48,6 +48,12 @@ void Request::result(const Result<void>& result) {
   }
 }
 
+void note_refused(fs::Filesystem& fs, const fuse_in_header& request) {
+  if (request.opcode != FUSE_WRITE) return;
+  const auto& in = argument<fuse_write_in>(request);
+  fs.write_refused(to_ino(request.nodeid), in.offset, in.size, to_write_flags(in));
+}
+
 bool Request::bytes(std::span<const std::byte> bytes) { return reply(0, {&bytes, 1}); }
 
 void Request::pieces(const fs::ReadReply& read) { reply(0, read.pieces); }
@@ -60,7 +66,7 @@ void Request::entry(const Result<fs::Entry>& entry, bool named) {
   if (entry->stand_in)
     out.nodeid = kStandInBit | Ino(entry->ino.family(), header_.unique >> 1 & kMaxIndex).v;
   if (payload(out) && entry->ino.v != 0 && !entry->stand_in)
-    fs_->add_reference(entry->ino, named ? ino() : Ino{});
+    fs_->add_reference(*entry, named ? ino() : Ino{});
 }
 
 void Request::attr(const Result<fs::AttrReply>& attr) {

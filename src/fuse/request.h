@@ -39,6 +39,9 @@ class Connection {
   ~Connection() = default;
 };
 
+// Precedes the error of a request that does not reach its handler. Blocks for a WRITE.
+void note_refused(fs::Filesystem& fs, const fuse_in_header& request);
+
 class Request {
  public:
   // `written` has the bytes of a WRITE. If it is null, they follow the argument.
@@ -51,6 +54,7 @@ class Request {
   fs::Filesystem& fs() const { return *fs_; }
   const SessionOptions& options() const { return connection_.options; }
   const fs::Caller& caller() const { return caller_; }
+  const fuse_in_header& header() const { return header_; }
   std::uint32_t opcode() const { return header_.opcode; }
   std::uint64_t node() const { return header_.nodeid; }
   Ino ino() const { return to_ino(header_.nodeid); }

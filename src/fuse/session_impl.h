@@ -60,6 +60,7 @@ struct Session::Impl final : Connection {
   bool answer_refusal(const fuse_in_header& header);
   bool answer_search(const fuse_in_header& header);
   bool answer_barred(const fuse_in_header& header);
+  void refuse_change(const fuse_in_header& header);
   bool answer_overtaken(const fuse_in_header& header);
   Result<void> sync_when_serving();
   bool keep(const fuse_in_header& header);

@@ -27,11 +27,6 @@ namespace {
 constexpr Nanos kCutPatience = std::chrono::seconds(1);
 constexpr Nanos kLookAtCaller =
     std::chrono::seconds(1);  // is the process of a request being killed?
-
-bool is_mapped_write(const fuse_in_header& header) {
-  return header.opcode == FUSE_WRITE &&
-         (reinterpret_cast<const fuse_write_in*>(&header + 1)->write_flags & FUSE_WRITE_CACHE);
-}
 }  // namespace
 
 // Answers in place of fs where that is what it is for; true if so.
@@ -84,10 +79,18 @@ bool Session::Impl::answer_barred(const fuse_in_header& header) {
   }
   if (!options.holders || !options.holders->active() || !is_change(header)) return false;
   if (is_mapped_write(header) || !options.holders->bars(static_cast<int>(header.pid))) return false;
-  reply_raw(header, EIO);
-  if (fs && !paused && header.opcode == FUSE_WRITE)
-    fs->invalidate_kernel_copy(to_ino(header.nodeid));
+  refuse_change(header);
   return true;
+}
+
+// Blocks.
+void Session::Impl::refuse_change(const fuse_in_header& header) {
+  if (fs && !paused) {
+    handling++;
+    note_refused(*fs, header);
+    if (--handling == 0) handled.notify_all();
+  }
+  reply_raw(header, EIO);
 }
 
 // For a call that has waited for a rejoin. Blocks.
@@ -165,8 +168,7 @@ bool Session::Impl::keep(const fuse_in_header& header) {
     }
   if (answer_refusal(header) || stopping || gone) return false;
   if (!fail_kept_changes || !is_change(header)) return true;
-  reply_raw(header, EIO);
-  if (fs && header.opcode == FUSE_WRITE) fs->invalidate_kernel_copy(to_ino(header.nodeid));
+  refuse_change(header);
   return false;
 }
 

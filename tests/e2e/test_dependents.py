@@ -91,6 +91,38 @@ class Scripts(Fenced):
         self.assertEqual("ok", self.program(prefix=unit)("os.unlink('in/late')"))
         self.assert_fails(testbed.syncfs, self.dir_a)
 
+    def test_changes_under_the_lock_of_a_directory(self):
+        self.expect_error("a", node_logs.FENCED_WITH_LOSS)
+        self.prepare()
+        holders = {name: self.program(f"os.makedirs('locks/{name}'); fd = os.open('locks/{name}', os.O_RDONLY); "
+                                      f"fcntl.flock(fd, EX); put('own/{name}', b'old')")
+                   for name in ("held", "released", "kept")}
+        holders["unrelated"] = self.program("put('own/unrelated', b'old')")
+        self.partition()
+        for name, holder in holders.items():
+            self.assertEqual("ok", holder(shell(f"printf new >>own/{name}")))
+        self.assertEqual("ok", holders["released"]("os.close(fd)"))
+        self.on_b(shell("flock locks/held flock locks/released touch locks/held/b"))
+        self.heal()
+        self.assertEqual({"held": "old", "released": "old", "kept": "oldnew", "unrelated": "oldnew"},
+                         {name: (self.dir_b / "own" / name).read_text() for name in holders})
+        self.assertEqual(["EIO", "EIO", "ok", "ok"], [holder(f"os.mkdir('in/{name}')") for name, holder in holders.items()])
+        self.assert_fails(testbed.syncfs, self.dir_a)
+
+    def test_a_suspension_removes_shared_memory_that_has_no_mark_yet(self):
+        self.prepare()
+        (self.dir_a / "own/memory").write_bytes(bytes(4096))
+        attach = "fd = os.open('own/memory', RW); fcntl.lockf(fd, SH, 1, 0)"
+        self.program(attach, directory=self.dir_b)
+        user = self.program(attach + "; fcntl.lockf(fd, fcntl.LOCK_UN, 1, 1); fcntl.lockf(fd, EX, 1, 1); "
+                            "memory = mmap.mmap(fd, 4096); put('own/old', b'new')")
+        self.partition()
+        self.assertEqual("ok", user("memory[0] = 1; page = (ctypes.c_char * 4096).from_buffer(memory)"))
+        self.await_fence()
+        self.assertEqual("ok", user("cached = ctypes.c_ubyte(1); ctypes.CDLL(None).mincore(page, 4096, "
+                                    "ctypes.byref(cached)); assert cached.value & 1 == 0"))
+        self.heal()
+
     def test_locks_that_are_names(self):
         self.expect_error("a", node_logs.FENCED_WITH_LOSS)
         self.prepare()

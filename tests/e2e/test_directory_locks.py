@@ -4,6 +4,7 @@
 import errno
 import fcntl
 import os
+import re
 import signal
 import subprocess
 from fcntl import LOCK_EX, LOCK_NB, LOCK_SH, LOCK_UN
@@ -67,7 +68,7 @@ def open_data(state):
 class DirectoryLocks(testbed.Case):
     nodes = ("a", "b")
     device_size = "256M"
-    mount_args = ("--ttl", "2")
+    mount_args = ("--ttl", "20")
 
     def setUp(self):
         self.name = self._testMethodName
@@ -97,17 +98,24 @@ class DirectoryLocks(testbed.Case):
             "->" in line and f" {program.pid} " in line for line in open("/proc/locks")))
         return program
 
+    def restart(self, node, how):
+        serving = self.bed.serving(node)
+        os.kill(serving if how == signal.SIGKILL else self.bed.pid(node), how)
+        wait_for("the end of the serving process", lambda: testbed.start_time(serving) is None)
+        os.statvfs(self.bed.mountpoint(node))
+
     def rivals(self, mode=LOCK_EX):
         """A holder on node a, and a program that has locked on node b before that node could know of it."""
         (self.a / self.name / "data").write_text("old")
         winner, loser = self.opener(self.a), self.opener(self.b, os.O_DIRECTORY | os.O_NONBLOCK)
         file = loser.call(open_data)
-        self.assertEqual((0, 0), winner.call(lock_and_write, LOCK_EX))
-        # A restarted process has no proxy until it runs.
         self.bed.signal("b", signal.SIGSTOP)
-        self.bed.kill_serving("b")
+        self.addCleanup(self.bed.signal, "b", signal.SIGCONT)
+        self.assertEqual(0, winner.call(lock, LOCK_EX))
+        wait_for("the lock to be published", self.lists)
         self.assertEqual(0, loser.call(lock, mode))
         self.bed.signal("b", signal.SIGCONT)
+        self.assertEqual(0, winner.call(write))
         return winner, loser, file
 
     def test_a_conflicting_lock_fails_until_the_holder_closes_or_unlocks(self):
@@ -161,6 +169,8 @@ class DirectoryLocks(testbed.Case):
         winner.call(close)
         self.eventually({}, self.lists)
         self.assertEqual(errno.ENOLCK, loser.call(write))
+        self.restart("b", signal.SIGUSR2)
+        self.assertEqual(errno.ENOLCK, loser.call(write))
         loser.call(close)
         loser.call(open_directory, self.b / self.name)
         self.assertEqual((0, 0), loser.call(lock_and_write, LOCK_EX))
@@ -179,15 +189,36 @@ class DirectoryLocks(testbed.Case):
         self.assertEqual(0, holder.call(write))
         self.assertFalse(self.try_lock(self.b))
 
+    def test_a_waiter_outlasts_a_restart_a_reload_and_a_fence(self):
+        point = self.bed.mount("waiting", "--ttl", "2")
+        holder = self.holder(self.a)
+        waiter, prober = self.waiter(point), self.opener(point)
+        for how in (signal.SIGKILL, signal.SIGUSR2, signal.SIGKILL):
+            self.restart("waiting", how)
+            self.assertEqual(errno.EWOULDBLOCK, prober.call(lock, LOCK_SH | LOCK_NB))
+        self.bed.signal("waiting", signal.SIGSTOP)
+        wait_for("the fence", lambda: any(re.search("fenced a silent node.* node=node-waiting", log.read_text())
+                                          for log in self.bed.log("node-a").parent.glob("node-*")))
+        self.bed.signal("waiting", signal.SIGCONT)
+        self.bed.wait_for_log("waiting", "joined again; the mount is serving requests")
+        self.assertEqual(errno.EWOULDBLOCK, prober.call(lock, LOCK_SH | LOCK_NB))
+        self.assertFalse(waiter.is_done())
+        holder.call(close)
+        self.assertEqual((0, 0), waiter.result())
+        for program in (waiter, prober):
+            program.call(close)
+        self.eventually({}, self.lists)
+        self.bed.umount("waiting")
+
     def test_the_lock_ends_with_its_node(self):
-        self.holder(self.bed.mount("dying"))
+        self.holder(self.bed.mount("dying", "--ttl", "2"))
         self.eventually(False, lambda: self.try_lock(self.b))
         waiter = self.waiter(self.b)
         self.bed.kill("dying")
         self.assertEqual((0, 0), waiter.result())
 
     def test_a_fenced_holder_goes_on_only_if_nobody_has_had_its_lock(self):
-        point = self.bed.mount("fenced", *self.mount_args)
+        point = self.bed.mount("fenced", "--ttl", "2")
         kept = self.holder(point)
         self.name += "-lost"
         (self.a / self.name).mkdir()

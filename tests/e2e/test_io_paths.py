@@ -8,6 +8,7 @@ import mmap
 import os
 import pathlib
 import resource
+import signal
 import struct
 import subprocess
 import tarfile
@@ -182,6 +183,20 @@ class Appends(Paths):
             with concurrent.futures.ThreadPoolExecutor(2) as pool:
                 list(pool.map(append, paths, (b"a", b"b")))
             self.assertEqual(expected, sorted(paths[0].read_bytes().splitlines()))
+
+    def test_an_asynchronous_overwrite_is_not_taken_for_the_next_call(self):
+        overwrite, record = (syscalls.Buffer(PAGE, data=letter * PAGE) for letter in (b"o", b"r"))
+        vectors = overwrite.vector(1), record.vector(1)
+        for _ in range(10):
+            on_a, on_b = self.new()
+            on_a.write_bytes(b"x" * PAGE)
+            fd = self.open(on_a, os.O_WRONLY | os.O_DIRECT)
+            self.bed.signal("a", signal.SIGSTOP)  # until both calls have sent their requests
+            threading.Timer(0.1, self.bed.signal, ["a", signal.SIGCONT]).start()
+            aio.submit(True, fd, vectors[0], 0, 0)
+            self.assertEqual(PAGE, syscalls.vectored(True, fd, vectors[1], 0, RWF_APPEND))
+            self.assertEqual(PAGE, aio.complete())
+            self.assert_content(b"o" * PAGE + b"r" * PAGE, on_a, on_b)
 
     def test_a_plain_write_at_a_stale_end_stays_there(self):
         on_a, on_b = self.new()

@@ -11,6 +11,7 @@ import pathlib
 import signal
 import socket
 import stat
+import subprocess
 import threading
 from unittest import mock
 
@@ -119,6 +120,23 @@ class MountHandover(testbed.Case):
         device = os.stat(self.point).st_dev
         record = pathlib.Path(f"/run/etcfs/{os.major(device)}:{os.minor(device)}")
         self.assertEqual(owner.pid, int(record.read_text().split()[0]))
+
+    def test_a_wait_for_a_directory_lock_passes_to_the_next_pod(self):
+        owner, keeper = self.etcfs(), self.keeper()
+        self.file.mkdir()
+        with subprocess.Popen(["flock", self.b / self.node, "sh", "-c", "echo; read x"], stdin=subprocess.PIPE,
+                              stdout=subprocess.PIPE) as holder:
+            holder.stdout.readline()
+            self.eventually(1, lambda: subprocess.run(["flock", "-n", self.file, "true"]).returncode)
+            waiter = subprocess.Popen(["flock", self.file, "touch", self.file / "done"])
+            wait_for("the wait", lambda: any("->" in line and f" {waiter.pid} " in line for line in open("/proc/locks")))
+            self.kill_container(owner)
+            self.etcfs()
+            self.keeper()
+            self.terminate(keeper)
+            self.assertEqual([], os.listdir(self.file))
+            self.assertIsNone(waiter.poll())
+        self.assertEqual(0, waiter.wait(30))
 
     def test_new_pod_takes_over_the_only_peer_port(self):
         def peer_checks():

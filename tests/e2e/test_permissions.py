@@ -6,6 +6,7 @@ import itertools
 import json
 import os
 import stat
+import subprocess
 import time
 
 import testbed
@@ -146,6 +147,20 @@ class Permissions(testbed.Case):
                 results[name, command] = as_user(STRANGER, rights, there / name, groups=[77]), state(there / name)
             return results
         self.assert_as_ext4(script)
+
+    def test_a_new_mode_applies_beside_a_writer(self):
+        """Each write makes the kernel discard the replies that it has overtaken."""
+        make_file(self.a / "busy", 0o600)
+        writer = subprocess.Popen(["perl", "-e", "open F, '+<', shift; sysseek(F, 0, 0), syswrite F, 'x' while 1",
+                                   self.b / "busy"])
+        self.addCleanup(writer.wait)
+        self.addCleanup(writer.kill)
+        wrong = []
+        for number in range(60):
+            os.chmod(self.a / "busy", 0o604 if number % 2 else 0o600)
+            if as_user(STRANGER, os.access, self.b / "busy", os.R_OK) != bool(number % 2):
+                wrong.append(number)
+        self.assertEqual([], wrong)
 
     def test_an_acl_cached_before_a_restart_is_invalidated(self):
         make_file(self.b / "granted", 0o600)

@@ -133,7 +133,7 @@ def check_lock_service(name: str, lines: list[str]) -> list[str]:
 
 
 def fs_order_violations(name: str, includes: list[str]) -> list[str]:
-    wiring = ("src/fs/filesystem.cc", "src/fs/volume_components.h", "src/fs/live_tree.h")
+    wiring = ("src/fs/filesystem.cc", "src/fs/filesystem_lifecycle.cc", "src/fs/volume_components.h", "src/fs/live_tree.h")
     forbidden = [] if name in wiring else ["fs/components.h", "fs/volume_components.h", "fs/live_tree.h"]
     if match := re.match(r"src/fs/(\w+)/", name):
         if match[1] not in FS_ORDER:

@@ -65,12 +65,16 @@ bool FuseFrontend::is_fuseblk() const { return major(parse_device(device_)) != 0
 
 Result<void> FuseFrontend::prepare() {
   holders_.open(d_.handover.memory(), d_.handover.previous());
+  kernel_.host_locks()->keep_proxies_in(d_.supervised.proxy_store);
   const std::string& metrics = d_.config.metrics;
   if (!resumed())
     return metrics.empty() ? Result<void>() : d_.monitor.listen(metrics).context("--metrics");
   kernel_.attach(d_.supervised.fuse_fd);
   device_ = d_.handover.predecessor()->mount;
   record_.find(device_);
+  // The filesystem starts before mount(), and must see who waits for these.
+  if (!kernel_.host_locks()->proxies().empty())
+    kernel_.host_locks()->set_mount({d_.config.mountpoint, device_});
   if (is_connected()) listeners_.spawn([this] { d_.monitor.listen_locally(device_); });
   // From now on, because a forced unmount during the join waits for the barrier.
   if (has_barrier(d_.supervised))
@@ -230,6 +234,7 @@ void FuseFrontend::kill_lock_holders(fs::Filesystem& fs) {
 void FuseFrontend::set_watchdog(Time expiry) { fuse::set_watchdog(d_.supervised.watchdog, expiry); }
 
 void FuseFrontend::fail() {
+  kernel_.host_locks()->drop_proxies();
   if (session_) session_->fail();
 }
 
@@ -244,6 +249,7 @@ void FuseFrontend::release_unmount() {
 void FuseFrontend::unmount(bool force) {
   d_.mount.refresh(kHostTimeout);
   if (device_.empty() || d_.state.unmounted()) return;
+  kernel_.host_locks()->drop_proxies();
   release_unmount();  // this process is the one that waits
   if (!daemon::unmount(d_.runtime, d_.mount.status().mountpoint, device_, force))
     ETCFS_LOG_WARN("the mount was busy: calls on its open files now fail");

@@ -17,6 +17,7 @@
 #include <vector>
 
 #include "base/log.h"
+#include "os/descriptor_messages.h"
 
 namespace etcfs::daemon {
 namespace {
@@ -49,26 +50,13 @@ bool peer_is_root(const Fd& socket) {
 // not serve them, refuses such an identity. A keeper of that release passes it on without them.
 constexpr std::string_view kBarrierSuffix = " sync-barrier";
 
-struct Message {
-  explicit Message(std::string content) : text(std::move(content)) {}
-  Message(const Message&) = delete;
+// The last message has the store of the lock proxies. Release 0.4 neither sends nor reads it.
+constexpr std::string_view kProxyStoreText = "lock-proxies";
 
-  std::string text;
-  alignas(cmsghdr) char control[CMSG_SPACE(sizeof(int) * HeldMount::kCount)] = {};
-  iovec data{text.data(), text.size()};
-  msghdr header{
-      .msg_iov = &data, .msg_iovlen = 1, .msg_control = control, .msg_controllen = sizeof control};
-};
-
-void send_message(const Fd& socket, std::string text, std::span<const Fd> files) {
-  Message message(std::move(text));
-  message.header.msg_controllen = CMSG_SPACE(sizeof(int) * files.size());
-  cmsghdr* rights = CMSG_FIRSTHDR(&message.header);
-  rights->cmsg_level = SOL_SOCKET;
-  rights->cmsg_type = SCM_RIGHTS;
-  rights->cmsg_len = CMSG_LEN(sizeof(int) * files.size());
-  std::ranges::transform(files, reinterpret_cast<int*>(CMSG_DATA(rights)), &Fd::get);
-  ::sendmsg(socket.get(), &message.header, MSG_NOSIGNAL | MSG_DONTWAIT);  // a probe has hung up
+void send_message(const Fd& socket, std::string_view text, std::span<const Fd> files) {
+  std::vector<int> numbers(files.size());
+  std::ranges::transform(files, numbers.begin(), &Fd::get);
+  os::send_descriptors(socket.get(), text, numbers);  // a probe has hung up
 }
 
 // Returns the text if the message has exactly as many descriptors as `files`, and an empty text if
@@ -76,25 +64,19 @@ void send_message(const Fd& socket, std::string text, std::span<const Fd> files)
 std::optional<std::string> receive_message(const Fd& socket, std::span<Fd> files) {
   pollfd readable{socket.get(), POLLIN, 0};
   if (::poll(&readable, 1, kReplyTimeoutMs) != 1) return std::nullopt;
-  Message message(std::string(kMaxIdentityBytes, '\0'));
-  const ssize_t size = ::recvmsg(socket.get(), &message.header, MSG_CMSG_CLOEXEC);
-  if (size == 0) return "";
-  const cmsghdr* rights = size > 0 ? CMSG_FIRSTHDR(&message.header) : nullptr;
-  if (rights == nullptr || rights->cmsg_type != SCM_RIGHTS) return std::nullopt;
-  const std::size_t count = (rights->cmsg_len - CMSG_LEN(0)) / sizeof(int);
-  for (std::size_t i = 0; i < count; i++) {
-    int number = -1;
-    std::memcpy(&number, CMSG_DATA(rights) + i * sizeof number, sizeof number);
-    if (Fd received(number); i < files.size()) files[i] = std::move(received);
-  }
-  if (count != files.size()) return std::nullopt;
-  return message.text.substr(0, static_cast<std::size_t>(size));
+  auto message = os::receive_descriptors(socket.get(), kMaxIdentityBytes);
+  if (!message || (!message->text.empty() && message->files.size() != files.size()))
+    return std::nullopt;
+  if (!message->text.empty()) std::ranges::move(message->files, files.begin());
+  return message->text;
 }
 
 void send_offer(const Fd& socket, const HeldMount& mount) {
-  if (mount.barrier[0].get() < 0) return send_message(socket, mount.identity, mount.descriptors);
-  send_message(socket, mount.identity + std::string(kBarrierSuffix), mount.descriptors);
-  send_message(socket, std::string(kBarrierSuffix), mount.barrier);
+  const bool with_barrier = mount.barrier[0].get() >= 0;
+  send_message(socket, mount.identity + std::string(with_barrier ? kBarrierSuffix : ""),
+               mount.descriptors);
+  if (with_barrier) send_message(socket, kBarrierSuffix, mount.barrier);
+  send_message(socket, kProxyStoreText, {&mount.proxy_store, 1});
 }
 
 std::optional<HeldMount> receive_offer(const Fd& socket) {
@@ -102,10 +84,13 @@ std::optional<HeldMount> receive_offer(const Fd& socket) {
   HeldMount mount;
   mount.identity = receive_message(socket, mount.descriptors).value_or("");
   if (mount.identity.empty()) return std::nullopt;
-  if (!mount.identity.ends_with(kBarrierSuffix)) return mount;
-  mount.identity.resize(mount.identity.size() - kBarrierSuffix.size());
-  if (!receive_message(socket, mount.barrier)) return std::nullopt;
-  mount.lacks_barrier = mount.barrier[0].get() < 0;
+  if (mount.identity.ends_with(kBarrierSuffix)) {
+    mount.identity.resize(mount.identity.size() - kBarrierSuffix.size());
+    if (!receive_message(socket, mount.barrier)) return std::nullopt;
+    mount.lacks_barrier = mount.barrier[0].get() < 0;
+  }
+  if (receive_message(socket, {&mount.proxy_store, 1}) != kProxyStoreText)
+    mount.proxy_store = Fd(os::open_descriptor_store());
   return mount;
 }
 
@@ -116,6 +101,7 @@ HeldMount HeldMount::copy_of(const Supervised& supervised, const std::string& id
   HeldMount mount{.descriptors = {copy(supervised.fuse_fd), copy(supervised.memory[0]),
                                   copy(supervised.memory[1]), copy(supervised.request_journal),
                                   Fd(::eventfd(0, EFD_CLOEXEC))},
+                  .proxy_store = copy(supervised.proxy_store),
                   .identity = identity};
   if (has_barrier(supervised))
     std::ranges::transform(supervised.barrier, mount.barrier.begin(), copy);
@@ -126,7 +112,8 @@ Supervised HeldMount::borrow() const {
   return {.fuse_fd = descriptors[kFuse].get(),
           .memory = {descriptors[kMemory0].get(), descriptors[kMemory1].get()},
           .request_journal = descriptors[kJournal].get(),
-          .barrier = {barrier[0].get(), barrier[1].get()}};
+          .barrier = {barrier[0].get(), barrier[1].get()},
+          .proxy_store = proxy_store.get()};
 }
 
 void HeldMount::end() const { ::eventfd_write(descriptors[kEndEvent].get(), 1); }

@@ -31,8 +31,9 @@ struct HeldMount {
   std::array<block::Fd, kCount> descriptors;
   std::array<block::Fd, 2> barrier{block::Fd(),
                                    block::Fd()};  // unset if the mount has no sync barrier
-  std::string identity;                           // the settings that every owner must share
-  bool lacks_barrier = false;                     // the mount had one, but its sender did not
+  block::Fd proxy_store = block::Fd();
+  std::string identity;        // the settings that every owner must share
+  bool lacks_barrier = false;  // the mount had one, but its sender did not
 
   static HeldMount copy_of(const Supervised& supervised, const std::string& identity);
   Supervised borrow() const;

@@ -5,9 +5,11 @@
 namespace etcfs::fs {
 
 Result<AttrReply> AttributeOps::getattr(Ino ino) {
-  return d_.router.run(
+  const Result<AttrReply> reply = d_.router.run(
       {ino}, [](Router::Remote& remote) { return remote.getattr(); },
       [&] { return getattr_here(ino); });
+  if (reply) d_.kernel.note_told(reply->attr);
+  return reply;
 }
 
 Result<AttrReply> AttributeOps::getattr_here(Ino ino) {
@@ -18,6 +20,8 @@ Result<AttrReply> AttributeOps::getattr_here(Ino ino) {
       a.allow_rerouting();
       ETCFS_CHECK(request.admit());
       ETCFS_TRY(const InodeRef inode, AttributeBody::find(a, ino));
+      if (inode->gone() && !request.accepts_unlocked(*inode) && a.discard_answer())
+        return Reason::kRetry;
       return request.reply(inode);
     });
     if (reply || reply.error() != Reason::kWouldBlock) return reply;
@@ -30,10 +34,12 @@ Result<AttrReply> AttributeOps::setattr(const Caller& caller, Ino ino, const Set
   const auto truncater = ambiguous ? d_.kernel.truncater(caller, ino, set) : kProgram;
   if (truncater == kKernel) return undo_failed_write(caller, ino, set);
   if (truncater == kEither) return Reason::kStale;
-  return d_.router.run(
+  const Result<AttrReply> reply = d_.router.run(
       {ino, ino.is_directory() ? Use::kChange : Use::kBorrow},
       [&](Router::Remote& remote) { return remote.setattr(caller, set); },
       [&] { return setattr_here(caller, ino, set); });
+  if (reply) d_.kernel.note_applied(reply->attr);
+  return reply;
 }
 
 // The kernel ignores an error of this request. The pin keeps other nodes from changing the file

@@ -4,11 +4,12 @@
 #include <vector>
 
 #include "base/log.h"
+#include "fs/lifecycle/task_set.h"
 
 namespace etcfs::fs {
 namespace {
 
-constexpr Nanos kMappingProbePause = 1s, kStopUsersPause = 1s;
+constexpr Nanos kMappingProbePause = 1s, kStopUsersPause = 1s, kLeasePoll = 10ms;
 constexpr std::size_t kMaxNeighbours = 64;  // further ones are synced only while they are open
 
 }  // namespace
@@ -142,7 +143,10 @@ Result<void> SharedMemory::admit(const ProgramAccess& access) {
   ETCFS_CHECK(for_neighbours(damaged_, access.target,
                              [&](Ino file) { return refuse_holder(file, access.thread); }));
   if (access.target.is_directory()) return {};
-  if (access.mapped && attached_.contains(access.target)) return note_mapped_write(access.target);
+  if (access.mapped && attached_.contains(access.target)) {
+    note_mapped_write(access.target);
+    return {};
+  }
   return for_neighbours(in_transaction_, access.target, [&](Ino file) {
     return file == access.target ? Result<void>{} : note_neighbour_change(file, access);
   });
@@ -168,14 +172,18 @@ Result<void> SharedMemory::note_neighbour_change(Ino ino, const ProgramAccess& a
 }
 
 // A lock list leaves this node's memory only with the file's lock, whose release stores the pages.
-Result<void> SharedMemory::note_mapped_write(Ino ino) {
+// A suspension must get the pages out of the kernel without etcd. The node stores nothing then, and
+// the mark precedes the pages in the commit stream.
+void SharedMemory::note_mapped_write(Ino ino) {
   const bool shared =
       d_.advisory.may_have_key(ino) || d_.cache.file_lock(ino) != LockMode::kExclusive;
-  if (!shared || !attached_.at(ino).changed) return {};
-  ETCFS_CHECK(mark(ino));
-  if (!in_transaction_.contains(ino) && !d_.lifecycle.closed())
-    d_.lifecycle.spawn([this, ino] { after_release(ino); });
-  return {};
+  if (!shared || !attached_.at(ino).changed || d_.lifecycle.stopping()) return;
+  attached_.at(ino).marked = true;
+  const auto store = [this, ino] {
+    if (store_mark(ino) && !in_transaction_.contains(ino) && !d_.lifecycle.closed())
+      d_.lifecycle.spawn([this, ino] { after_release(ino); });
+  };
+  await_task(d_.lifecycle, store, kLeasePoll, [this] { return !d_.lease.serving(); });
 }
 
 Result<void> SharedMemory::mark(Ino ino) {

@@ -24,6 +24,7 @@ class SharedMemory {
     KernelCoherence& kernel;
     HostLocks* host;  // null: there are no marks
     Lifecycle& lifecycle;
+    const LeaseMonitor& lease;
     const MetadataCache& cache;
     const OpenFileTable& opens;
     Advisory& advisory;
@@ -70,7 +71,7 @@ class SharedMemory {
   Result<void> for_neighbours(const std::set<Ino>& files, Ino target, Visit visit);
   Result<void> refuse_holder(Ino ino, std::int32_t thread) const;
   Result<void> note_neighbour_change(Ino ino, const ProgramAccess& access);
-  Result<void> note_mapped_write(Ino ino);
+  void note_mapped_write(Ino ino);
   Result<void> mark(Ino ino);
   Result<void> store_mark(Ino ino);
   Result<void> admit_first_user(Ino ino, const LockRequest& request);

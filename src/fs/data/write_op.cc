@@ -36,24 +36,19 @@ Result<std::size_t> WriteOp::write(const Caller& caller, Ino ino, Handle handle,
 Result<std::size_t> WriteOp::route(const Caller& caller, Ino ino, Handle handle,
                                    KernelCoherence::Write& request, WriteRequest& w,
                                    block::Buffer* buffer) {
-  const auto here = [&]() -> Result<std::size_t> {
-    const Result<std::size_t> written = write_here(caller, ino, handle, request, w, buffer);
-    const bool rerouted = !written && written.error() == Reason::kRerouted;
-    return rerouted ? Reason::kRetry : written;
-  };
   for (;;) {
     if (request.depends_on_call()) {
       ETCFS_TRY(w.append, request.ask_caller(caller.pid));
     }
     if (const std::optional<Reason> refusal = request.refusal_of_call()) return *refusal;
-    const Result<std::size_t> written = d_.router.run(
+    const Result<std::size_t> written = d_.router.run_once(
         Router::of_write(ino, w, request.direct() && !request.continues_append()),
         [&](Router::Remote& remote) -> forward::Forwarded<std::size_t> {
           if (request.depends_on_call()) return std::nullopt;
           return remote.write(caller, handle, request, w);
         },
-        here);
-    if (written || written.error() != Reason::kRetry) return written;
+        [&] { return write_here(caller, ino, handle, request, w, buffer); });
+    if (written || written.error() != Reason::kRerouted) return written;
   }
 }
 

@@ -5,21 +5,27 @@
 
 namespace etcfs::fs {
 
-inline Attr attributes_of(const InodeState& inode, const FileIo& io) {
-  const meta::Inode& rec = inode.rec();
-  const std::uint64_t fixed_size = inode.is_dir() ? kBlockBytes : rec.symlink.size();
-  return {.ino = inode.ino,
+inline Attr attributes_of(Ino ino, const meta::Inode& rec, std::uint64_t size) {
+  return {.ino = ino,
           .mode = rec.mode,
           .uid = rec.uid,
           .gid = rec.gid,
           .nlink = rec.nlink,
-          .size = inode.is_regular() ? inode.size() : fixed_size,
-          .blocks512 = inode.is_regular() ? io.blocks512(inode) : 0,
+          .size = size,
           .rdev = rec.rdev,
           .atime = rec.atime,
           .mtime = rec.mtime,
           .ctime = rec.ctime,
           .btime = rec.btime};
+}
+
+inline Attr attributes_of(const InodeState& inode, const FileIo& io) {
+  const meta::Inode& rec = inode.rec();
+  if (!inode.is_regular())
+    return attributes_of(inode.ino, rec, inode.is_dir() ? kBlockBytes : rec.symlink.size());
+  Attr attributes = attributes_of(inode.ino, rec, inode.size());
+  attributes.blocks512 = io.blocks512(inode);
+  return attributes;
 }
 
 }  // namespace etcfs::fs

@@ -3,6 +3,7 @@
 #include <algorithm>
 #include <utility>
 
+#include "fs/file/attributes.h"
 #include "fs/lifecycle/task_set.h"
 #include "meta/schema/query_answer.h"
 
@@ -17,15 +18,14 @@ constexpr Nanos kReplyTimeout = 250ms;
 constexpr Nanos kMemory = 1s;  // of a file that no longer grows
 constexpr std::string_view kHasReaders = "r";
 
-std::string describe(const InodeState& file) {
-  const meta::Inode& from = file.rec();
+std::string describe(const Attr& from) {
   meta::QueryAnswer message;
-  meta::Inode& record = message.files[file.ino];
+  meta::Inode& record = message.files[from.ino];
   record.mode = from.mode;
   record.uid = from.uid;
   record.gid = from.gid;
   record.nlink = from.nlink;
-  record.size = file.size();
+  record.size = from.size;
   record.atime = from.atime;
   record.mtime = from.mtime;
   record.ctime = from.ctime;
@@ -54,7 +54,8 @@ void SizeAnnouncer::note_growth(const InodeState& file) {
     if (!state.no_readers.contains(id) && (!silent_.contains(node) || d_.channel.reachable(id)))
       state.nodes.push_back(id);
   });
-  state.message = state.nodes.empty() ? std::string() : describe(file);
+  state.unsent.reset();
+  if (!state.nodes.empty()) state.unsent = attributes_of(file.ino, file.rec(), file.size());
   if (!d_.lifecycle.stopping() && !std::exchange(running_, true))
     d_.lifecycle.spawn([this] { run(); });
 }
@@ -63,7 +64,7 @@ void SizeAnnouncer::note_growth(const InodeState& file) {
 // lock and updates the size.
 bool SizeAnnouncer::is_due(Ino file) const {
   const auto it = files_.find(file);
-  return it != files_.end() && !it->second.message.empty() &&
+  return it != files_.end() && it->second.unsent &&
          (!it->second.announced || spent_until_ <= rt::now() + kTimeShare * kBurst);
 }
 
@@ -77,7 +78,9 @@ void SizeAnnouncer::announce(Ino file) {
 
 void SizeAnnouncer::send(Ino ino) {
   File& due = files_.at(ino);
-  const std::string message = std::exchange(due.message, {});
+  if (!due.unsent) return;
+  const std::string message = describe(*due.unsent);
+  due.unsent.reset();
   due.announced = true;
   TaskSet calls(d_.lifecycle);
   for (const peer::PeerId& id : due.nodes)
@@ -101,10 +104,9 @@ void SizeAnnouncer::run() {
   while (!files_.empty() && d_.lifecycle.sleep_for(kLateInterval)) {
     TaskSet late(d_.lifecycle);
     for (const auto& [ino, file] : files_)
-      if (!file.message.empty() && (!is_due(ino) || file.grown_at + kLateInterval <= rt::now()))
+      if (file.unsent && (!is_due(ino) || file.grown_at + kLateInterval <= rt::now()))
         late.start([this, ino = ino] {
-          if (const auto it = files_.find(ino); it != files_.end() && !it->second.message.empty())
-            send(ino);
+          if (files_.contains(ino)) send(ino);
         });
     late.wait_for(kReplyTimeout);
     std::erase_if(files_, [](const auto& f) { return f.second.grown_at + kMemory < rt::now(); });
@@ -118,16 +120,7 @@ std::string SizeAnnouncer::receive(const peer::Request& request) {
   if (!message || message->files.size() != 1 || !pass) return {};
   const auto& [ino, record] = *message->files.begin();
   if (ino.is_directory() || !d_.opens.has_readers(ino)) return {};
-  if (d_.lease.serving())
-    d_.kernel.learn_growth({.ino = ino,
-                            .mode = record.mode,
-                            .uid = record.uid,
-                            .gid = record.gid,
-                            .nlink = record.nlink,
-                            .size = record.size,
-                            .atime = record.atime,
-                            .mtime = record.mtime,
-                            .ctime = record.ctime});
+  if (d_.lease.serving()) d_.kernel.learn_growth(attributes_of(ino, record, record.size));
   return std::string(kHasReaders);
 }
 

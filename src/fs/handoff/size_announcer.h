@@ -7,6 +7,7 @@
 
 #include <cstdint>
 #include <map>
+#include <optional>
 #include <set>
 #include <string>
 #include <vector>
@@ -45,7 +46,7 @@ class SizeAnnouncer {
     std::uint64_t locked_at = 0;        // see next_generation()
     std::set<peer::PeerId> no_readers;  // an open for reading would move the lock
     bool announced = false;             // since the lock has last moved
-    std::string message;                // empty: nothing is due
+    std::optional<Attr> unsent;
     std::vector<peer::PeerId> nodes;
     Time grown_at{};
   };

@@ -42,7 +42,8 @@ AttrReply KernelCoherence::reply_attributes(InodeState& inode) {
 }
 
 Result<AttrReply> KernelCoherence::reply_last_known(Ino ino) const {
-  const InodeRef inode = ino == kRootIno ? k_.d.cache.root() : k_.d.cache.find_file(ino);
+  InodeRef inode = ino.is_directory() ? k_.d.cache.find_locked(ino) : k_.d.cache.find_file(ino);
+  if (ino == kRootIno) inode = k_.d.cache.root();
   if (!inode) return k_.sizes.being_taught(ino);
   return AttrReply{attributes_of(*inode, k_.d.io)};
 }
@@ -83,6 +84,12 @@ void KernelCoherence::note_acl_read(InodeState& inode) {
     k_.d.kernel.invalidate_attributes(inode.ino);
 }
 
+void KernelCoherence::note_told(const Attr& attributes) { k_.permissions.note_told(attributes); }
+
+void KernelCoherence::note_applied(const Attr& attributes) {
+  k_.permissions.note_applied(attributes);
+}
+
 void KernelCoherence::asked_by(std::int32_t thread) {
   k_.unconfirmed.confirm(thread);
   if (RequestContext* context = RequestContext::current()) context->set_thread(thread);
@@ -116,6 +123,15 @@ void KernelCoherence::changed_despite_error(Ino file, std::uint64_t offset, std:
   k_.sizes.note_unknown(file);
   k_.d.kernel.invalidate_attributes(file);
   if (length > 0) k_.pages.invalidate_touched(file, offset, length);
+}
+
+// The pages of a writeback cannot be invalidated before its reply.
+void KernelCoherence::write_refused(Ino file, std::uint64_t offset, std::uint64_t length,
+                                    WriteFlags flags) {
+  if (flags.writeback || flags.bypasses_cache) return changed_despite_error(file);
+  const PendingIo::Scope pending(k_.pending, PendingIo::kWrite, file,
+                                 {.begin = offset, .end = offset + length});
+  k_.pages.invalidate_touched(file, offset, length);
 }
 
 void KernelCoherence::data_lost(Ino file, std::uint64_t size) {
@@ -328,7 +344,9 @@ void KernelCoherence::add_reference(Ino ino, Ino parent) {
 void KernelCoherence::forget(Ino ino, std::uint64_t lookups) {
   k_.references.forget(ino, lookups);
   k_.retainer.on_forget(ino);
-  if (!k_.references.find(ino)) k_.copies.forget_unlocked_acl(ino);
+  if (k_.references.find(ino)) return;
+  k_.copies.forget_unlocked_acl(ino);
+  k_.permissions.forget(ino);
 }
 
 std::optional<Ino> KernelCoherence::known_parent(Ino ino) const {
@@ -382,6 +400,7 @@ void KernelCoherence::announce_orphan(const InodeState& file, Time deadline) {
 // --- Locks
 
 void KernelCoherence::note_loaded(InodeState& inode) {
+  if (k_.copies.is_inherited(inode.ino)) k_.permissions.note_unknown(inode.ino);
   k_.copies.note_loaded(inode);
   if (k_.copies.is_inherited(inode.ino)) k_.holes.note_inherited(inode.ino);
 }

@@ -59,7 +59,7 @@ class KernelCoherence {
 
   // Replies. The caller holds the locks, and does not block before the reply is sent.
   AttrReply reply_attributes(InodeState& inode);
-  // Without a lock or a timeout, for the root and for cached files. kStale for any other inode.
+  // Without a timeout, for the root, cached files and locked directories. kStale for others.
   Result<AttrReply> reply_last_known(Ino ino) const;
   Entry reply_entry(FamilyState& dir, const DirEntry& entry, const InodeRef& inode);
   Entry reply_absent(FamilyState& dir, std::string_view name);
@@ -68,6 +68,9 @@ class KernelCoherence {
   OpenReply reply_opendir(FamilyState& dir, Handle handle);
   void note_listed_to_end(FamilyState& dir);
   void note_acl_read(InodeState& inode);
+  // For each reply with attributes. The kernel is sure to apply only that of a SETATTR.
+  void note_told(const Attr& attributes);
+  void note_applied(const Attr& attributes);
   // Precedes the request of a thread, and follows its reply.
   void asked_by(std::int32_t thread);
   void reply_sent(RequestContext& request);
@@ -81,6 +84,8 @@ class KernelCoherence {
   void changed_despite_error(Ino ino);
   // A call that fails may have changed a part of this range. Blocks until its pages are gone.
   void changed_despite_error(Ino file, std::uint64_t offset, std::uint64_t length);
+  // A WRITE is refused before it has begun. Blocks until the kernel cannot show its bytes.
+  void write_refused(Ino file, std::uint64_t offset, std::uint64_t length, WriteFlags flags);
   void data_lost(Ino file, std::uint64_t size);
   // An entry that no request has added or removed. Returns the argument for expire_name(), which
   // blocks until the kernel knows of the change.
@@ -184,7 +189,8 @@ class KernelCoherence {
 class KernelCoherence::Getattr {
  public:
   Getattr(KernelCoherence& kernel, Ino ino) : kernel_(kernel), k_(kernel.k_), ino_(ino) {}
-  Result<void> admit() const;  // before the body
+  Result<void> admit() const;                            // before the body
+  bool accepts_unlocked(const InodeState& inode) const;  // the answer to a query
   Result<AttrReply> reply(const InodeRef& inode);
   void wait();
 
@@ -192,7 +198,7 @@ class KernelCoherence::Getattr {
   KernelCoherence& kernel_;
   KernelParts& k_;
   const Ino ino_;
-  InodeRef resized_;                                         // the kernel must learn its size first
+  InodeRef changed_;  // the kernel must learn its size or permissions first
   std::unique_ptr<cluster::LockService::Reservation> kept_;  // after that has failed
 };
 

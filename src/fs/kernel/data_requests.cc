@@ -100,7 +100,7 @@ Result<void> KernelCoherence::Read::reserve_holes(const InodeRef& file) {
     return {};
   }
   --waits_for_room_;
-  return k_.holes.reserve(file, offset_, end_);
+  return k_.holes.reserve(file, offset_, end_, context->caller());
 }
 
 KernelCoherence::Write::Write(KernelCoherence& kernel, Ino ino, Handle handle,
@@ -160,9 +160,8 @@ bool KernelCoherence::Write::depends_on_call() const {
 Result<bool> KernelCoherence::Write::ask_caller(std::int32_t thread) {
   using enum KernelCache::Placement;
   asked_ = true;
-  // An asynchronous submitter may never sleep, but a synchronous one may only be preempted.
-  constexpr Nanos kPatience = 1s;
-  const KernelCache::Placement placement = k_.d.kernel.placement_of(thread, ino_, kPatience);
+  const KernelCache::Placement placement =
+      k_.d.kernel.placement_of(thread, {ino_, w_.offset, w_.data, bypassed_});
   if (placement == kAtOffset) ETCFS_CHECK(k_.d.opens.check_overwrite(handle_));
   if (placement == kAtEnd || placement == kAtOffset) return placement == kAtEnd;
   const InodeRef file = placement == kHidden && w_.append ? locked_file() : nullptr;

@@ -10,7 +10,8 @@ namespace etcfs::fs {
 
 bool ForwardingCoherence::accept_forwarded(const Attr& attributes, Time asked_at) {
   if (attributes.ino.is_directory()) return !could_reach_stale_names(attributes.ino);
-  return k_.sizes.refresh(attributes, asked_at);
+  return !k_.permissions.need_lock(attributes.ino, attributes) &&
+         k_.sizes.refresh(attributes, asked_at);
 }
 
 bool ForwardingCoherence::only_checks_permissions() const {

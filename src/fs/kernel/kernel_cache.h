@@ -6,6 +6,7 @@
 #include <functional>
 #include <map>
 #include <optional>
+#include <span>
 #include <string>
 #include <vector>
 
@@ -46,6 +47,8 @@ class KernelCache {
   // which is this one. They are answered by Filesystem::known_attributes(). Blocks until then, or
   // until the deadline; false: it may not know it.
   virtual bool teach_size(Ino ino, std::uint64_t size, Time deadline) = 0;
+  // The same for the mode and owner of any inode that the kernel has.
+  virtual void teach_permissions(Ino /*ino*/, Time /*deadline*/) {}
   // Asks the kernel to forget idle inodes (FORGETs follow), where it can. Does not block; does
   // nothing while it is still at the ones before.
   virtual void prune(std::vector<Ino> inodes) = 0;
@@ -74,14 +77,20 @@ class KernelCache {
   // The same, if the directory is the one on which its call acts, and not one on the way there.
   virtual bool checks_target_directory(std::int32_t /*pid*/) const { return false; }
   // The next three wait until the thread sleeps, which blocks.
-  // Where the call that has sent a WRITE of this file wants its data.
+  // Where the call that has sent this WRITE wants its data.
   enum class Placement {
     kByDescriptor,  // as O_APPEND says; also if the thread is not visible
     kAtEnd,         // RWF_APPEND
     kAtOffset,      // RWF_NOAPPEND
     kHidden         // an asynchronous call, whose flags cannot be seen
   };
-  virtual Placement placement_of(std::int32_t /*pid*/, Ino /*file*/, Nanos /*patience*/) const {
+  struct SentWrite {
+    Ino file;
+    std::uint64_t offset = 0;
+    std::span<const std::byte> data;
+    bool may_be_asynchronous = false;
+  };
+  virtual Placement placement_of(std::int32_t /*pid*/, const SentWrite& /*write*/) {
     return Placement::kByDescriptor;
   }
   // Whether the kernel has sent a SETATTR after a failed direct write. Nothing: unknown.

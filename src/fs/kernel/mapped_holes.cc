@@ -10,6 +10,7 @@ namespace {
 
 // The kernel can delay an invalidation until another request, such as a truncate, has its reply.
 constexpr Nanos kEvictionTimeout = 5s;
+constexpr Nanos kRefusalLifetime = 10ms;
 
 bool means_no_room(Reason reason) {
   return reason == Reason::kNoSpace || reason == Reason::kQuota || reason == Reason::kMetadataFull;
@@ -50,10 +51,20 @@ Result<void> MappedHoles::reserve_pinned(const InodeRef& file, std::uint64_t mor
   return reserved;
 }
 
-Result<void> MappedHoles::reserve(const InodeRef& file, std::uint64_t from, std::uint64_t to) {
+// A signal during the wait restarts the fault. With frequent signals, SIGBUS would never arrive if
+// each attempt searched for room again.
+Result<void> MappedHoles::reserve(const InodeRef& file, std::uint64_t from, std::uint64_t to,
+                                  std::int32_t thread) {
   if (d_.cache.find_file(file->ino) != file) return {};  // the lock was released meanwhile
+  std::erase_if(refusals_, [](const auto& entry) { return entry.second.expires <= rt::now(); });
+  if (const auto last = refusals_.find(thread);
+      last != refusals_.end() && last->second.file == file->ino)
+    return last->second.reason;
   const Result<void> reserved = reserve_pinned(file, HoleReservations::find(file, from, to).blocks);
-  return reserved || !means_no_room(reserved.error()) ? Result<void>() : reserved;
+  if (reserved || !means_no_room(reserved.error())) return {};
+  refusals_.insert_or_assign(thread,
+                             Refusal{file->ino, reserved.error(), rt::now() + kRefusalLifetime});
+  return reserved;
 }
 
 void MappedHoles::refill(const InodeRef& file) {

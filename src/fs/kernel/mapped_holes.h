@@ -7,6 +7,7 @@
 #pragma once
 
 #include <cstdint>
+#include <map>
 #include <set>
 
 #include "fs/file/file_io.h"
@@ -34,8 +35,9 @@ class MappedHoles {
   // Directly before the reply to a READ of these bytes. False if it must wait for room. With
   // `without_room`, the room is sought afterwards.
   bool admit(const InodeRef& file, std::uint64_t from, std::uint64_t to, bool without_room);
-  // For the next admit(). Fails only if there is no room. Blocks.
-  Result<void> reserve(const InodeRef& file, std::uint64_t from, std::uint64_t to);
+  // For the next admit() of this thread's page fault. Fails only if there is no room. Blocks.
+  Result<void> reserve(const InodeRef& file, std::uint64_t from, std::uint64_t to,
+                       std::int32_t thread);
   void note_written_back(const InodeRef& file) { refill(file); }
 
   // The kernel may have holes that were read without a reservation.
@@ -48,6 +50,12 @@ class MappedHoles {
   void stop();
 
  private:
+  struct Refusal {
+    Ino file;
+    Reason reason;
+    Time expires;
+  };
+
   bool is_running() const { return !stopped_ && !d_.stream.fenced(); }
   void add(const InodeRef& file, const Holes& holes);
   Result<void> reserve_pinned(const InodeRef& file, std::uint64_t more);
@@ -56,6 +64,7 @@ class MappedHoles {
 
   const Deps d_;
   std::set<Ino> refilling_, evicting_;
+  std::map<std::int32_t, Refusal> refusals_;  // by thread
   rt::Condition evicted_;
   bool stopped_ = false;
 };

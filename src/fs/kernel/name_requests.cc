@@ -12,16 +12,27 @@ Result<void> KernelCoherence::Getattr::admit() const {
   return {};
 }
 
+bool KernelCoherence::Getattr::accepts_unlocked(const InodeState& inode) const {
+  return !k_.permissions.need_lock(ino_, inode.rec());
+}
+
 Result<AttrReply> KernelCoherence::Getattr::reply(const InodeRef& inode) {
-  if (inode->gone() || kept_ || k_.sizes.is_current(ino_)) return k_.replies.getattr_reply(*inode);
-  resized_ = inode;
+  if (inode->gone() || kept_ ||
+      (k_.sizes.is_current(ino_) && k_.permissions.are_current(ino_, inode->rec())))
+    return k_.replies.getattr_reply(*inode);
+  changed_ = inode;
   return Reason::kWouldBlock;
 }
 
 void KernelCoherence::Getattr::wait() {
-  if (!resized_) return (void)kernel_.wait_for_stale_names(ino_);
+  if (!changed_) return (void)kernel_.wait_for_stale_names(ino_);
   kept_ = k_.d.locks.reserve({{ino_.family()}});
-  if (k_.sizes.refresh(std::exchange(resized_, nullptr))) kept_.reset();
+  const InodeRef inode = std::exchange(changed_, nullptr);
+  const bool has_size = k_.sizes.is_current(ino_) || k_.sizes.refresh(inode);
+  if (!k_.permissions.are_current(ino_, inode->rec()))
+    k_.permissions.refresh(ino_, inode->rec());
+  else if (has_size)
+    kept_.reset();
 }
 
 KernelCoherence::Lookup::Lookup(KernelCoherence& kernel, std::int32_t thread, Ino parent,

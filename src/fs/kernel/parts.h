@@ -6,6 +6,7 @@
 
 #include "fs/kernel/cached_replies.h"
 #include "fs/kernel/inherited_copies.h"
+#include "fs/kernel/kernel_permissions.h"
 #include "fs/kernel/mapped_holes.h"
 #include "fs/kernel/refused_pages.h"
 #include "fs/kernel/release_gate.h"
@@ -41,6 +42,7 @@ struct KernelParts {
 
   const Deps d;
   KernelReferences references;
+  KernelPermissions permissions{d.kernel, d.opens};
   InodeRetainer retainer;
   FoundNames found_names;
   SecondWalks second_walks;

@@ -48,7 +48,9 @@ class SplitWrites {
     if (!runs_.empty()) runs_.erase(file);
   }
 
-  // The error of the last part, if this one begins where that would have ended.
+  // The error of the last part, if this one begins where that would have ended. WriteOrder covers
+  // only parts that arrive before that reply: later, only the file's size tells them from a new
+  // call.
   std::optional<Reason> refusal_before(Ino file, const Part& part, std::uint64_t size) const {
     const auto it = runs_.find(file);
     if (it == runs_.end() || it->second.size != size || part.offset == size) return std::nullopt;

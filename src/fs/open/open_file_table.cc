@@ -226,7 +226,7 @@ Result<void> OpenFileTable::check_change(Ino ino, Handle handle) {
 void OpenFileTable::note_outdated(Handle handle) {
   OpenFile& file = handles_.at(handle);
   file.outdated = true;
-  if (!(file.flags & O_APPEND)) file.new_failure = true;
+  if (!(file.flags & O_APPEND) && !file.directory) file.new_failure = true;
   journal(handle, file);
 }
 

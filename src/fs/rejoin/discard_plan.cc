@@ -67,6 +67,13 @@ DiscardPlan::DiscardPlan(const Deps& deps) : d_(deps), coverage_(deps.processes,
   if (deps.processes && deps.by_service) dependents_.emplace(*deps.processes);
 }
 
+void DiscardPlan::add_lost_locks(const std::vector<LockOrigin>& on_directories) {
+  std::vector<UnprovenLock> locks;
+  locks.reserve(on_directories.size());
+  for (const LockOrigin& origin : on_directories) locks.push_back({.origin = origin});
+  coverage_.add(locks);
+}
+
 void DiscardPlan::add_loss(const TreeChange& change) {
   add_loss(change.authors, change.at, change.step);
   for (const TreeChange::InodeChange& inode : change.inodes)

@@ -46,7 +46,9 @@ class DiscardPlan {
   explicit DiscardPlan(const Deps& deps);
 
   void add_conflict(Ino ino) { conflicts_.insert(ino); }  // another node has changed it
-  // For a change that is discarded. These two and the following block.
+  // The following members block.
+  void add_lost_locks(const std::vector<LockOrigin>& on_directories);
+  // For a change that is discarded.
   void add_loss(const TreeChange& change);
   void add_loss(const Authors& authors, Time since, StepNo step = {});
   void add_loss(const UncommittedWrite& write);

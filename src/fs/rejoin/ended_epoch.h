@@ -8,6 +8,7 @@
 #include <vector>
 
 #include "base/text.h"
+#include "fs/advisory/host/directory_holders.h"
 #include "fs/advisory/local_locks.h"
 #include "fs/file/buffer/uncommitted_writes.h"
 #include "fs/legacy.h"
@@ -32,6 +33,7 @@ struct EndedEpoch {
   Legacy legacy;
   bool locks_known = true;  // false: the journal had no room for all of them
   LockOrigins lock_origins;
+  DirectoryHolders directory_holders;
   std::vector<ExclusiveName> exclusive_names;
 
   // The acknowledged changes that may not have committed.

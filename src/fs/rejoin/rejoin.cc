@@ -125,6 +125,8 @@ Result<RejoinLosses> Rejoin::run() {
 
   erase_invisible(changes_, versions_);
   ETCFS_CHECK(locks_.reclaim_existing(created_));
+  ETCFS_TRY(const std::vector<LockOrigin> on_directories, d_.directory_locks.lost_locks());
+  plan_.add_lost_locks(on_directories);
   d_.foreign.begin(versions_);
   for (const Ino ino : created_) d_.foreign.note_created_here(ino);
   ETCFS_TRY(const std::set<Ino> outdated, find_outdated_files());
@@ -141,6 +143,7 @@ Result<RejoinLosses> Rejoin::run() {
   ETCFS_CHECK(d_.stream.sync());
   const LockReclaimer::Owners unlocked = locks_.finish();
   if (d_.stream.fenced()) return Reason::kFenced;
+  d_.directory_locks.end_rejoin();
 
   // A later write must not leave a gap where one that another node was executing is missing.
   for (const Effect& effect : ended_.legacy.effects)

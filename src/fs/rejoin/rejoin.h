@@ -6,6 +6,7 @@
 #include <set>
 #include <vector>
 
+#include "fs/advisory/host/directory_locks.h"
 #include "fs/durability/losses.h"
 #include "fs/rejoin/discard_plan.h"
 #include "fs/rejoin/ended_epoch.h"
@@ -22,6 +23,7 @@ class Rejoin {
   struct Deps {
     InodeVersions::Deps versions;
     LockReclaimer::Deps locks;
+    DirectoryLocks& directory_locks;
     StepReplayer::Deps steps;
     meta::CommitStream& stream;
     FileIo& io;

@@ -44,20 +44,16 @@ class Router {
   template <class RunRemote, class RunLocal>
   auto run(Operation operation, RunRemote remote, RunLocal local) -> decltype(local()) {
     const cluster::Sharing::Operation recorded = record(operation);
-    for (unsigned attempt = 1;; ++attempt) {
-      const std::shared_ptr<forward::Route> route = choose(operation);
-      const Time begin = route ? rt::now() : Time{};
-      Remote call(
-          d_.calls,
-          route && route->family != operation.ino.family() ? operation.other : operation.ino,
-          route);
-      auto reply = remote(call);
-      if (route) note_wait(operation, begin);
-      if (reply) return std::move(*reply);
-      if (route && route->dropped && attempt < kMaxRoutes && choose(operation)) continue;
-      auto result = local();
-      if (result || result.error() != Reason::kRerouted) return result;
-    }
+    for (;;)
+      if (auto result = execute(operation, remote, local);
+          result || result.error() != Reason::kRerouted)
+        return result;
+  }
+  // Returns kRerouted, for a caller whose operation can change during that wait.
+  template <class RunRemote, class RunLocal>
+  auto run_once(Operation operation, RunRemote remote, RunLocal local) -> decltype(local()) {
+    const cluster::Sharing::Operation recorded = record(operation);
+    return execute(operation, remote, local);
   }
   // For an operation that only this node can execute.
   template <class RunLocal>
@@ -82,6 +78,22 @@ class Router {
  private:
   static constexpr unsigned kMaxRoutes = 3;
 
+  template <class RunRemote, class RunLocal>
+  auto execute(const Operation& operation, RunRemote& remote, RunLocal& local)
+      -> decltype(local()) {
+    for (unsigned attempt = 1;; ++attempt) {
+      const std::shared_ptr<forward::Route> route = choose(operation);
+      const Time begin = route ? rt::now() : Time{};
+      Remote call(
+          d_.calls,
+          route && route->family != operation.ino.family() ? operation.other : operation.ino,
+          route);
+      auto reply = remote(call);
+      if (route) note_wait(operation, begin);
+      if (reply) return std::move(*reply);
+      if (!route || !route->dropped || attempt >= kMaxRoutes || !choose(operation)) return local();
+    }
+  }
   cluster::Sharing::Operation record(Operation& operation);                  // may change the use
   std::shared_ptr<forward::Route> choose(const Operation& operation) const;  // null: this node
   bool appends_beside_reader(const Operation& operation) const;

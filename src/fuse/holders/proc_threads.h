@@ -39,6 +39,7 @@ class ProcThreads {
   ~ProcThreads() { mailbox_->close(); }
   ProcThreads(const ProcThreads&) = delete;
 
+  void keep(int fd) { pool_.keep(fd); }  // see ThreadPool
   // A job must own all that it uses.
   void submit(std::function<void(Mailbox&)> job) {
     pool_.submit([mailbox = mailbox_, job = std::move(job)] { job(*mailbox); });

@@ -3,16 +3,12 @@
 #include <dirent.h>
 #include <fcntl.h>
 #include <fmt/format.h>
-#include <sys/file.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
 #include <unistd.h>
 
 #include <array>
-#include <atomic>
-#include <condition_variable>
 #include <csignal>
-#include <deque>
 #include <filesystem>
 #include <fstream>
 #include <sstream>
@@ -27,10 +23,8 @@ namespace etcfs::fuse {
 namespace {
 
 constexpr unsigned kMaxProcReaders = 16;
-constexpr Nanos kProcTimeout = 3s, kProxyTimeout = 1s;
+constexpr Nanos kProcTimeout = 3s;
 constexpr Nanos kProcessOfThreadLifetime = 2s;  // an id is not used again so soon
-
-std::atomic<std::int32_t> proxy_thread_id{0};
 
 // The line is "lock:\t1: FLOCK  ADVISORY  WRITE 1234 00:2f:5678 0 EOF".
 fs::FlockMode read_flock(std::int32_t thread, const char* descriptor) {
@@ -70,11 +64,14 @@ std::optional<fs::OpenDirectories> search_descriptors(const std::string& device,
   return open;
 }
 
-fs::FlockTable directory_flocks(const KernelLockTable& locks) {
+fs::FlockTable directory_flocks(const KernelLockTable& locks, const LockProxies::All& proxies) {
   fs::FlockTable table{.host_locks = locks.lines};
   for (const KernelLock& lock : locks.on_device) {
     const Ino ino = to_ino(lock.ino.v);
     if (lock.kind != KernelLock::Kind::kFlock || !ino.is_directory() || lock.pid == ::getpid())
+      continue;
+    if (const auto proxy = proxies.find(ino);
+        proxy != proxies.end() && proxy->second.taker == lock.pid && !lock.waits)
       continue;
     fs::LocalFlock& local = table.directories[ino];
     fs::FlockMode& mode = lock.waits ? local.wanted : local.held;
@@ -124,78 +121,8 @@ void signal_futex_waiters(std::int32_t process, const std::vector<AddressRange>&
 
 }  // namespace
 
-bool is_proxy_thread(std::int32_t thread) { return thread > 0 && thread == proxy_thread_id; }
-
-// Each thread of a pool has its own descriptors, so one job runs for as long as any proxy exists.
-class HostLocks::Proxies {
- public:
-  struct Order {
-    OwnMount mount;
-    Ino directory;  // Ino{}: all
-    fs::FlockMode mode = fs::FlockMode::kNone;
-    std::shared_ptr<rt::Future<int>> error;  // may be null
-  };
-
-  static void submit(const std::shared_ptr<Proxies>& self, ProcThreads& thread, Order order) {
-    const std::lock_guard lock(self->mutex_);
-    if (!self->running_ && order.directory == Ino{}) return;
-    self->orders_.push_back(std::move(order));
-    self->ordered_.notify_one();
-    if (!std::exchange(self->running_, true))
-      thread.submit([self](ProcThreads::Mailbox& mailbox) { self->run(mailbox); });
-  }
-
- private:
-  void run(ProcThreads::Mailbox& mailbox) {
-    proxy_thread_id = ::gettid();
-    std::unique_lock lock(mutex_);
-    while (!orders_.empty() || !descriptors_.empty()) {
-      ordered_.wait(lock, [this] { return !orders_.empty(); });
-      const Order order = std::move(orders_.front());
-      orders_.pop_front();
-      lock.unlock();
-      const int error = carry_out(order);
-      if (order.error) mailbox.post([result = order.error, error] { result->set(error); });
-      lock.lock();
-    }
-    proxy_thread_id = 0;
-    running_ = false;
-  }
-
-  int carry_out(const Order& order) {
-    if (order.directory == Ino{}) {
-      for (const auto& [directory, fd] : std::exchange(descriptors_, {})) ::close(fd);
-      return 0;
-    }
-    auto held = descriptors_.extract(order.directory);
-    int fd = held ? held.mapped() : -1;
-    int error = 0;
-    if (order.mode != fs::FlockMode::kNone) {
-      if (fd < 0) fd = open_directory(order.mount, order.directory);
-      if (fd < 0) return EIO;
-      if (::flock(fd, LOCK_NB | (order.mode == fs::FlockMode::kShared ? LOCK_SH : LOCK_EX)) == 0) {
-        descriptors_[order.directory] = fd;
-        return 0;
-      }
-      error = errno;
-    }
-    if (fd >= 0) ::close(fd);
-    return error;
-  }
-
-  std::mutex mutex_;
-  std::condition_variable ordered_;
-  std::deque<Order> orders_;        // guarded by mutex_
-  bool running_ = false;            // guarded by mutex_
-  std::map<Ino, int> descriptors_;  // only the job uses them
-};
-
 HostLocks::HostLocks(rt::Runtime& runtime)
-    : readers_(runtime, "host-locks", kMaxProcReaders),
-      proxy_thread_(runtime, "lock-proxy", 1),
-      proxies_(std::make_shared<Proxies>()) {}
-
-HostLocks::~HostLocks() { Proxies::submit(proxies_, proxy_thread_, {}); }
+    : readers_(runtime, "host-locks", kMaxProcReaders), proxies_(runtime) {}
 
 std::int32_t HostLocks::process_of(std::int32_t thread) {
   if (thread <= 0) return 0;
@@ -212,8 +139,8 @@ std::int32_t HostLocks::process_of(std::int32_t thread) {
 
 std::optional<fs::FlockTable> HostLocks::read_flocks() {
   if (mount_.device.empty()) return std::nullopt;
-  return readers_.call(kProcTimeout, [device = mount_.device] {
-    return std::optional(directory_flocks(read_kernel_locks(device)));
+  return readers_.call(kProcTimeout, [device = mount_.device, proxies = proxies_.all()] {
+    return std::optional(directory_flocks(read_kernel_locks(device), proxies));
   });
 }
 
@@ -238,16 +165,13 @@ void HostLocks::end_futex_waits(std::int32_t process, Ino file) {
 
 Result<void> HostLocks::set_proxy(Ino directory, fs::FlockMode mode) {
   if (mount_.device.empty()) return Reason::kNotSupported;
-  const auto error = std::make_shared<rt::Future<int>>();
-  Proxies::submit(proxies_, proxy_thread_, {mount_, directory, mode, error});
-  if (!error->wait_until(rt::now() + kProxyTimeout)) {
-    Proxies::submit(proxies_, proxy_thread_, {.directory = directory});
-    return Reason::kTimeout;
-  }
-  if (error->get() == 0) return {};
-  return error->get() == EWOULDBLOCK ? Reason::kWouldBlock : Reason::kIo;
+  return proxies_.set(mount_, directory, mode);
 }
 
-void HostLocks::drop_proxies() { Proxies::submit(proxies_, proxy_thread_, {}); }
+std::map<Ino, fs::FlockMode> HostLocks::proxies() const {
+  std::map<Ino, fs::FlockMode> modes;
+  for (const auto& [directory, proxy] : proxies_.all()) modes[directory] = proxy.mode;
+  return modes;
+}
 
 }  // namespace etcfs::fuse

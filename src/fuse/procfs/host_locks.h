@@ -1,27 +1,22 @@
-// The real HostLocks. It reads /proc, and holds the proxies through descriptors of its own mount.
-//
-// Both happen on other threads than the event loop's. A read of fdinfo can drop the last reference
-// to a file, and would then wait for the reply to its RELEASE.
+// The real HostLocks. It reads /proc on other threads than the event loop's. A read of fdinfo can
+// drop the last reference to a file, and would then wait for the reply to its RELEASE.
 #pragma once
 
-#include <memory>
 #include <unordered_map>
 
 #include "fs/advisory/host/host_locks.h"
 #include "fuse/holders/proc_threads.h"
 #include "fuse/kernel_size.h"
+#include "fuse/procfs/lock_proxies.h"
 
 namespace etcfs::fuse {
-
-// The thread that opens directories for the proxies. Its handles are no program's.
-bool is_proxy_thread(std::int32_t thread);
 
 class HostLocks final : public fs::HostLocks {
  public:
   explicit HostLocks(rt::Runtime& runtime);
-  ~HostLocks() override;
 
   void set_mount(OwnMount mount) { mount_ = std::move(mount); }  // until then it finds nothing
+  void keep_proxies_in(int store) { proxies_.keep_in(store); }
 
   std::int32_t process_of(std::int32_t thread) override;
   std::optional<fs::FlockTable> read_flocks() override;
@@ -29,16 +24,15 @@ class HostLocks final : public fs::HostLocks {
   bool maps_writable(std::int32_t process, Ino file) override;
   void end_futex_waits(std::int32_t process, Ino file) override;
   Result<void> set_proxy(Ino directory, fs::FlockMode mode) override;
-  void drop_proxies() override;
+  std::map<Ino, fs::FlockMode> proxies() const override;
+  void drop_proxies() override { proxies_.drop_all(); }
 
  private:
-  class Proxies;
-
   OwnMount mount_;
   std::unordered_map<std::int32_t, std::int32_t> processes_;  // by thread
   Time processes_expire_{};
-  ProcThreads readers_, proxy_thread_;
-  const std::shared_ptr<Proxies> proxies_;
+  ProcThreads readers_;
+  LockProxies proxies_;
 };
 
 }  // namespace etcfs::fuse

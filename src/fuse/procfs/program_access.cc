@@ -23,7 +23,7 @@ std::optional<fs::ProgramAccess> access_of(const Request& req) {
     case FUSE_CREATE:
       return as_open(access, req.arg<fuse_create_in>().flags, /*creates=*/true);
     case FUSE_WRITE:
-      access.mapped = (req.arg<fuse_write_in>().write_flags & FUSE_WRITE_CACHE) != 0;
+      access.mapped = is_mapped_write(req.header());
       if (access.mapped) access.thread = 0;
       return access;
     case FUSE_COPY_FILE_RANGE:
@@ -33,20 +33,8 @@ std::optional<fs::ProgramAccess> access_of(const Request& req) {
     case FUSE_RENAME2:
       access.destination = to_ino(req.arg<fuse_rename_in>().newdir);
       return access;
-    case FUSE_SETATTR:
-    case FUSE_FALLOCATE:
-    case FUSE_TMPFILE:
-    case FUSE_MKNOD:
-    case FUSE_MKDIR:
-    case FUSE_SYMLINK:
-    case FUSE_LINK:
-    case FUSE_UNLINK:
-    case FUSE_RMDIR:
-    case FUSE_SETXATTR:
-    case FUSE_REMOVEXATTR:
-      return access;
     default:
-      return std::nullopt;
+      return changes_tree(req.opcode()) ? std::optional(access) : std::nullopt;
   }
 }
 

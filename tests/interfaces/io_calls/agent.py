@@ -63,15 +63,11 @@ def size_limit(limit):
 
 @contextlib.contextmanager
 def handled_signals():
-    """They end after a while, because each makes a page fault start again before it can fail (filemap_fault)."""
     signal.signal(signal.SIGALRM, lambda *_: None)
-    end = threading.Timer(0.2, signal.setitimer, [signal.ITIMER_REAL, 0])
-    end.start()
     signal.setitimer(signal.ITIMER_REAL, 0.0001, 0.001)
     try:
         yield
     finally:
-        end.cancel()
         signal.setitimer(signal.ITIMER_REAL, 0)
 
 

@@ -79,11 +79,18 @@ class Aio:
         call("syscall", IO_SETUP, 1, ctypes.addressof(self._context))
 
     def __call__(self, writes, fd, vector, offset, flags):
+        self.submit(writes, fd, vector, offset, flags)
+        return self.complete()
+
+    def submit(self, writes, fd, vector, offset, flags):
         request = ctypes.create_string_buffer(struct.pack(
             "QIIHhIQQqQII", 0, 0, flags, 8 if writes else 7, 0, fd, ctypes.addressof(vector), len(vector) // 2, offset,
             0, 0, 0))
-        requests, event = ctypes.c_ulong(ctypes.addressof(request)), (ctypes.c_long * 4)()
+        requests = ctypes.c_ulong(ctypes.addressof(request))
         call("syscall", IO_SUBMIT, self._context.value, 1, ctypes.addressof(requests))
+
+    def complete(self):
+        event = (ctypes.c_long * 4)()
         wait(IO_GETEVENTS, self._context.value, 1, 1, ctypes.addressof(event), 0)
         return checked(event[2])
 

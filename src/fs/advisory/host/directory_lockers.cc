@@ -4,8 +4,6 @@
 
 #include <algorithm>
 
-#include "fs/lifecycle/lease_monitor.h"
-
 namespace etcfs::fs {
 namespace {
 
@@ -39,17 +37,18 @@ Result<OpenReply> DirectoryLockers::open(std::int32_t thread, Ino ino, int open_
                                          const std::function<Result<OpenReply>()>& open) {
   if (!d_.host) return open();
   const bool was_any_open = d_.locks.open_count() > 0;
-  const Result<OpenReply> reply = d_.locks.open(ino, open);
-  if (!reply) return reply;
   const std::int32_t process = d_.host->process_of(thread);
-  if (process == 0) return reply;
+  const bool lists = (open_flags & O_NONBLOCK) != 0;
+  const Result<OpenReply> reply =
+      d_.locks.open(ino, lists ? DirectoryHolders::kLister : process, open);
+  if (!reply || process == 0) return reply;
   Program& program = program_of(process);
   if (!was_any_open) program.searched = true;
   if (program.directories.size() > 2 * d_.locks.open_count() + kSearchOverhead)
     std::erase_if(program.directories, [this](Ino other) { return !d_.locks.is_open(other); });
   program.directories.insert(ino);
   program.opens = std::min(program.opens + 1, kWalkerOpens);
-  if ((open_flags & O_NONBLOCK) == 0) program.only_lists = false;
+  if (!lists) program.only_lists = false;
   return reply;
 }
 
@@ -73,7 +72,7 @@ bool DirectoryLockers::pay_for_search(Program& program) {
 }
 
 Result<void> DirectoryLockers::admit(const ProgramAccess& access) {
-  if (d_.locks.exposed().empty() && (d_.locks.uncovered().empty() || is_alone(d_.membership)))
+  if (d_.locks.exposed().empty() && (d_.locks.uncovered().empty() || !d_.locks.concern_others()))
     return {};
   const std::int32_t process = d_.host->process_of(access.thread);
   if (process == 0 || !must_search(program_of(process))) return {};

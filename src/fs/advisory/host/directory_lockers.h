@@ -18,7 +18,6 @@ class DirectoryLockers {
  public:
   struct Deps {
     HostLocks* host;  // may be null
-    const cluster::Membership& membership;
     DirectoryLocks& locks;
   };
   explicit DirectoryLockers(const Deps& deps) : d_(deps) {}

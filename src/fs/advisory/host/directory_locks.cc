@@ -24,20 +24,23 @@ void DirectoryLocks::start() {
   d_.lists.listen([this](Ino ino) { on_list_changed(ino); });
   d_.channel.serve(peer::Service::kDirectoryLocks,
                    [this](const peer::Request& request) { return answer_question(request); });
-  std::map<Handle, Ino> inherited;
+  for (const auto& [ino, mode] : d_.host->proxies()) directories_[ino].proxy = mode;
+  for (const auto& [ino, lock] : holders_.locks())
+    if (standing(ino).earlier >= lock.mode) directories_[ino].kept = lock.mode;
   for (const auto& [handle, file] : d_.opens.handles())
-    if (file.directory) inherited[handle] = file.ino;
-  for (const auto& [handle, ino] : inherited) {
-    handles_[handle] = ino;
+    if (file.directory) handles_[handle] = file.ino;
+  for (const auto& [handle, ino] : handles_) {
+    holders_.on_open(ino, handle, DirectoryHolders::kUnknown, Time{});
     sampler_.note_opened(handle);
     const FlockStanding list = standing(ino);
     if (const FlockMode held = std::max(list.own, list.earlier); held != kNoFlock)
       directories_[ino].local.held = held;
-    else if (d_.generation == 0)
+    else if (d_.generation == 0 || d_.opens.file(handle)->outdated)
       unproven_.insert(ino);
     count_open(ino);
   }
   for (const auto& [ino, stored] : d_.lists.all()) on_list_changed(ino);
+  for (const auto& [ino, directory] : directories_) reconcile_soon(ino);
 }
 
 void DirectoryLocks::stop() {
@@ -47,7 +50,40 @@ void DirectoryLocks::stop() {
   reconciled_.wait([this] {
     return std::ranges::none_of(directories_, [](const auto& item) { return item.second.running; });
   });
-  d_.host->drop_proxies();
+}
+
+Result<std::vector<LockOrigin>> DirectoryLocks::lost_locks() {
+  const auto kept = [this](Ino ino) {
+    const auto found = directories_.find(ino);
+    return found == directories_.end() ? kNoFlock : found->second.kept;
+  };
+  const auto is_decided = [&](const auto& lock) {
+    return standing(lock.first).own >= kept(lock.first);
+  };
+  if (!unproven_.empty()) sampler_.sample_now();
+  while (!std::ranges::all_of(holders_.locks(), is_decided)) {
+    ETCFS_CHECK(d_.reader.may_wait());
+    reconciled_.wait_until(rt::now() + kClaimPoll);
+  }
+  std::vector<LockOrigin> lost;
+  for (const auto& [ino, lock] : holders_.locks()) {
+    if (kept(ino) >= lock.mode) continue;
+    for (const ProcessRef& holder : lock.holders)
+      lost.push_back({.taker = holder, .opener = holder, .since = lock.since});
+    if (lock.holders.empty()) lost.push_back({.since = lock.since});
+  }
+  return lost;
+}
+
+void DirectoryLocks::end_rejoin() {
+  rejoins_ = false;
+  for (const auto& [ino, lock] : std::map(holders_.locks())) {
+    const auto found = directories_.find(ino);
+    if (found == directories_.end() || std::exchange(found->second.kept, kNoFlock) == kNoFlock)
+      holders_.note_lowered(ino, kNoFlock);
+    else
+      reconcile_soon(ino);
+  }
 }
 
 FlockStanding DirectoryLocks::standing(Ino ino) const {
@@ -79,7 +115,8 @@ void DirectoryLocks::classify(Ino ino) {
 
 // --- Events
 
-Result<OpenReply> DirectoryLocks::open(Ino ino, const std::function<Result<OpenReply>()>& open) {
+Result<OpenReply> DirectoryLocks::open(Ino ino, std::int32_t opener,
+                                       const std::function<Result<OpenReply>()>& open) {
   if (!d_.lists.find(ino).empty()) ask_holders(ino);
   count_open(ino);
   if (const auto found = directories_.find(ino);
@@ -91,6 +128,9 @@ Result<OpenReply> DirectoryLocks::open(Ino ino, const std::function<Result<OpenR
   if (reply) {
     handles_[reply->handle] = ino;
     sampler_.note_opened(reply->handle);
+    holders_.on_open(ino, reply->handle, opener, rt::now());
+    if (const auto found = directories_.find(ino); found != directories_.end())
+      holders_.note_locked(d_.processes, ino, found->second.local.held);
   } else {
     count_close(ino);
   }
@@ -101,6 +141,7 @@ void DirectoryLocks::on_close(Handle handle) {
   const auto closed = handles_.extract(handle);
   if (!closed) return;
   sampler_.note_closed(handle);
+  holders_.on_close(closed.mapped(), handle);
   count_close(closed.mapped());
 }
 
@@ -138,14 +179,22 @@ void DirectoryLocks::on_list_changed(Ino ino) {
       std::ranges::any_of(list.waiting, of_this_node)) {
     Directory& directory = directories_[ino];
     if (others > directory.proxy) directory.exposure = std::max(directory.exposure, others);
+    if (directory.kept != kNoFlock &&
+        std::max(standing(ino).own, standing(ino).earlier) < directory.kept)
+      directory.kept = kNoFlock;
     sampler_.note_activity();
     reconcile_soon(ino);
   }
   classify(ino);
 }
 
+// A fenced node takes its lock back unless another one has overridden its entry.
+bool DirectoryLocks::concern_others() const {
+  return !is_alone(d_.membership) || !d_.lists.all().empty();
+}
+
 bool DirectoryLocks::needs_samples() const {
-  return !is_alone(d_.membership) || !directories_.empty() || !unproven_.empty();
+  return concern_others() || !directories_.empty() || !unproven_.empty();
 }
 
 void DirectoryLocks::on_sample(const FlockTable& table, Time began) {
@@ -153,7 +202,8 @@ void DirectoryLocks::on_sample(const FlockTable& table, Time began) {
     if (is_open(ino) && flock.held != kNoFlock && !directories_.contains(ino))
       note_held(ino, flock.held);
   for (const Ino ino : std::exchange(unproven_, {})) {
-    if (const auto found = table.directories.find(ino); found != table.directories.end()) {
+    if (const auto found = table.directories.find(ino);
+        found != table.directories.end() && found->second.held != kNoFlock) {
       unproven_.insert(ino);
       note_held(ino, found->second.held);
     }
@@ -164,6 +214,7 @@ void DirectoryLocks::on_sample(const FlockTable& table, Time began) {
     const auto found = table.directories.find(ino);
     LocalFlock local = found == table.directories.end() ? LocalFlock{} : found->second;
     if (directory.proxy == kNoFlock) local.wanted = kNoFlock;  // it waits for a local program
+    holders_.note_locked(d_.processes, ino, local.held);
     const bool exposed = directory.exposure != kNoFlock;
     if (exposed && local.held == kNoFlock && standing(ino).others == kNoFlock)
       end_exposure(directory);
@@ -179,16 +230,25 @@ DirectoryLocks::Directory* DirectoryLocks::note_held(Ino ino, FlockMode mode) {
   Directory& directory = directories_[ino];
   directory.local.held = std::max(directory.local.held, mode);
   directory.known_at = std::max(directory.known_at, rt::now());
+  holders_.note_locked(d_.processes, ino, mode);
   if (unproven_.erase(ino) > 0) {
     directory.exposure = FlockMode::kExclusive;
     directory.refused = true;
-    ETCFS_LOG_WARN("a lock on a directory was lost in the fence; its holder's calls there fail",
+    note_conflict(ino);
+    ETCFS_LOG_WARN("another node may have had a directory's lock; its holder's calls there fail",
                    log::field("ino", ino.v));
   }
   sampler_.note_activity();
   classify(ino);
   reconcile_soon(ino);
   return &directory;
+}
+
+// The handles carry the mark to the next serving process, which may no longer see the other lock.
+void DirectoryLocks::note_conflict(Ino ino) {
+  for (const Handle handle : holders_.handles_of(ino))
+    if (const OpenFile* file = d_.opens.file(handle); file && !file->outdated)
+      d_.opens.note_outdated(handle);
 }
 
 void DirectoryLocks::end_exposure(Directory& directory) {
@@ -211,7 +271,7 @@ void DirectoryLocks::reconcile_soon(Ino ino) {
     }
     directory.running = false;
     if (directory.local == LocalFlock{} && directory.claims == 0 && directory.proxy == kNoFlock &&
-        directory.exposure == kNoFlock)
+        directory.exposure == kNoFlock && directory.kept == kNoFlock)
       directories_.erase(ino);
     classify(ino);
     reconciled_.notify_all();
@@ -248,12 +308,20 @@ Result<void> DirectoryLocks::reconcile(Ino ino, Directory& directory) {
   const LocalFlock before = directory.local;
   LocalFlock needed = before;
   if (directory.refused) needed.held = kNoFlock;
+  needed.held = std::max(needed.held, directory.kept);
   directory.limit = std::max(needed.held, needed.wanted);
   classify(ino);
+  // After a fence, only the entry could prove that changes under the lock may still be stored.
+  const bool lowers = standing(ino).own > directory.limit;
+  if (lowers && !d_.io.sync_all()) ETCFS_CHECK(d_.reader.may_wait());
   ETCFS_CHECK(d_.lists.change(ino, [&](AdvisoryLocks& next) {
     set_node_flock(next, d_.lists.own_entry(false), needed,
                    [this](const AdvisoryLock& entry) { return d_.lists.has_ended(entry); });
   }));
+  if (lowers || (!rejoins_ && directory.limit == kNoFlock)) {
+    holders_.note_lowered(ino, directory.limit);
+    if (!directory.refused) holders_.note_locked(d_.processes, ino, directory.local.held);
+  }
   directory.limit = FlockMode::kExclusive;
 
   list = standing(ino);
@@ -266,6 +334,7 @@ Result<void> DirectoryLocks::reconcile(Ino ino, Directory& directory) {
   if (directory.local.wanted != kNoFlock && list.own >= directory.local.wanted) {
     directory.local = {.held = std::max(directory.local.held, directory.local.wanted)};
     directory.known_at = directory.wakes_until = rt::now() + kWaiterWakes;
+    holders_.note_locked(d_.processes, ino, directory.local.held);
     sampler_.note_activity();
   }
   (void)set_proxy(ino, directory, proxy);
@@ -279,6 +348,8 @@ Result<void> DirectoryLocks::set_proxy(Ino ino, Directory& directory, FlockMode 
   const Result<void> done = d_.host->set_proxy(ino, mode);
   directory.proxy = done ? mode : kNoFlock;
   if (done && mode != kNoFlock && mode >= directory.exposure) end_exposure(directory);
+  if (!done && done.error() == Reason::kWouldBlock && directory.exposure != kNoFlock)
+    note_conflict(ino);
   if (exclude_each_other(directory.proxy, directory.local.held))
     directory.local.held = mode == FlockMode::kShared ? mode : kNoFlock;
   if (const FlockMode others = standing(ino).others; is_open(ino) && others > directory.proxy)
@@ -325,6 +396,7 @@ std::string DirectoryLocks::answer_question(const peer::Request& request) {
 
 Result<void> DirectoryLocks::claim(Ino ino, FlockMode mode, const ProgramAccess& access) {
   if (!is_open(ino)) return {};  // closed since, or opened without a handle
+  holders_.note_locked(d_.processes, ino, mode, access.thread);
   if (covers(ino, mode)) {
     directories_.at(ino).holder = access.thread;
     return {};
@@ -364,6 +436,7 @@ Result<void> DirectoryLocks::await_lock(Ino ino, Directory& directory, FlockMode
     classify(ino);
     return Reason::kStale;
   }
+  note_conflict(ino);
   if (!std::exchange(directory.refused, true))
     ETCFS_LOG_WARN(
         "a program has locked a directory at the same time as another node; its calls there fail",

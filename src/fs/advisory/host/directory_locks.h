@@ -9,11 +9,14 @@
 #include <map>
 #include <optional>
 #include <set>
+#include <vector>
 
 #include "cluster/membership.h"
+#include "fs/advisory/host/directory_holders.h"
 #include "fs/advisory/host/flock_sampler.h"
 #include "fs/advisory/host/node_flock.h"
 #include "fs/advisory/host/use_lists.h"
+#include "fs/file/file_io.h"
 #include "fs/kernel/coherence.h"
 #include "fs/open/open_file_table.h"
 #include "peer/channel.h"
@@ -24,11 +27,13 @@ class DirectoryLocks {
  public:
   struct Deps {
     const KernelCoherence& kernel;
-    HostLocks* host;  // only start() and on_close() may be called if it is null
+    HostLocks* host;       // if it is null, open() and claim() must not be called
+    Processes* processes;  // may be null
     peer::Channel& channel;
     Lifecycle& lifecycle;
     const RecordReader& reader;
-    const OpenFileTable& opens;
+    OpenFileTable& opens;
+    FileIo& io;
     UseLists& lists;
     const cluster::Membership& membership;
     std::uint64_t generation;
@@ -38,10 +43,23 @@ class DirectoryLocks {
   void start();  // after the lists, and with the inherited handles
   void stop();   // blocks
 
-  // Runs `open` for a program once the proxy is in place. Blocks.
-  Result<OpenReply> open(Ino ino, const std::function<Result<OpenReply>()>& open);
+  // After a fence. inherit() precedes start(). The node then keeps the ended epoch's locks that no
+  // other node has taken, until end_rejoin(). lost_locks() blocks, and lists the others' holders.
+  const DirectoryHolders& holders() const { return holders_; }
+  void inherit(const DirectoryHolders& ended) {
+    holders_ = ended;
+    rejoins_ = true;
+  }
+  Result<std::vector<LockOrigin>> lost_locks();
+  void end_rejoin();
+
+  // Runs `open` for a program once the proxy is in place. See DirectoryHolders for `opener`.
+  // Blocks.
+  Result<OpenReply> open(Ino ino, std::int32_t opener,
+                         const std::function<Result<OpenReply>()>& open);
   void on_close(Handle handle);
 
+  bool concern_others() const;  // false: no other node needs to know of local locks
   std::size_t open_count() const { return open_.size(); }
   bool is_open(Ino ino) const { return open_.contains(ino); }
   // The open directories on which a program may have a lock that the cluster does not know, and
@@ -61,6 +79,7 @@ class DirectoryLocks {
     std::int32_t holder = 0;  // a thread that has had the lock
     unsigned claims = 0;      // in progress; no sample lowers `local` meanwhile
     FlockMode proxy = FlockMode::kNone;
+    FlockMode kept = FlockMode::kNone;        // for the rejoin
     FlockMode limit = FlockMode::kExclusive;  // the node's entry is being lowered to this mode
     // Other nodes have held this mode without a proxy, and no local lock has been ruled out since.
     FlockMode exposure = FlockMode::kNone;
@@ -77,6 +96,7 @@ class DirectoryLocks {
   bool needs_samples() const;
   void on_sample(const FlockTable& table, Time began);
   Directory* note_held(Ino ino, FlockMode mode);
+  void note_conflict(Ino ino);
   static void end_exposure(Directory& directory);
 
   void reconcile_soon(Ino ino);
@@ -97,7 +117,9 @@ class DirectoryLocks {
   std::map<Ino, unsigned> open_;          // handles, and opens in progress
   std::map<Ino, Directory> directories_;  // only those with a lock here or a proxy
   std::set<Ino> uncovered_, exposed_;
-  std::set<Ino> unproven_;  // open since an ended epoch, whose lock another node may have taken
+  std::set<Ino> unproven_;  // open since before start(); another node may have had their lock
+  DirectoryHolders holders_;
+  bool rejoins_ = false;
   rt::Condition reconciled_;
 };
 
