@@ -135,7 +135,8 @@ bool Program::can_replace_us(const Supervised& supervised) const {
                                  word_of(supervised.memory[1], MemoryFile::kMountFeatures);
   std::string wanted = std::to_string(layout) + (features & meta::kFeatureAcl ? kAclSuffix : "");
   if (has_barrier(supervised)) wanted += kBarrierLayoutSuffix;
-  if (os::has_message(supervised.proxy_store)) wanted += kProxiesLayoutSuffix;
+  takes_proxies_ = os::has_message(supervised.proxy_store);
+  if (takes_proxies_) wanted += kProxiesLayoutSuffix;
   const pid_t child = ::fork();
   if (child == 0) {
     ::setenv(kLayout, wanted.c_str(), 1);
@@ -166,7 +167,7 @@ void Program::become(const Supervised& s, const std::string& mountpoint, const s
     for (int fd : s.barrier) inherit(fd);
     ::setenv(kBarrier, fmt::format("{} {}", s.barrier[0], s.barrier[1]).c_str(), 1);
   }
-  if (os::has_message(s.proxy_store)) {
+  if (takes_proxies_) {
     inherit(s.proxy_store);
     ::setenv(kProxyStore, std::to_string(s.proxy_store).c_str(), 1);
   }

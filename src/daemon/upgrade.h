@@ -30,6 +30,7 @@ class Program {
   void run() const;  // in place of this program; comes back only if that fails
   std::string path_, directory_;
   std::vector<std::string> args_;
+  mutable bool takes_proxies_ = false;  // the last can_replace_us() has asked for that
 };
 
 struct Continued {

@@ -106,7 +106,7 @@ class Scripts(Fenced):
         self.heal()
         self.assertEqual({"held": "old", "released": "old", "kept": "oldnew", "unrelated": "oldnew"},
                          {name: (self.dir_b / "own" / name).read_text() for name in holders})
-        self.assertEqual(["EIO", "EIO", "ok", "ok"], [holder(f"os.mkdir('in/{name}')") for name, holder in holders.items()])
+        self.assertEqual(["ENOLCK", "EIO", "ok", "ok"], [holders[name](f"os.mkdir('in/{name}')") for name in holders])
         self.assert_fails(testbed.syncfs, self.dir_a)
 
     def test_a_suspension_removes_shared_memory_that_has_no_mark_yet(self):

@@ -47,6 +47,11 @@ def lock_and_write(state, mode):
     return lock(state, mode), write(state)
 
 
+def lock_and_overwrite(state, file):
+    lock(state, LOCK_EX)
+    return errno_of(os.pwrite, file, b"x", 0)
+
+
 def replace(state):
     (state.path / "new").write_text("replaced")
     (state.path / "new").rename(state.path / "data")
@@ -209,6 +214,17 @@ class DirectoryLocks(testbed.Case):
             program.call(close)
         self.eventually({}, self.lists)
         self.bed.umount("waiting")
+
+    def test_a_waiter_changes_nothing_while_its_node_stops(self):
+        point = self.bed.mount("stopping")
+        self.holder(self.a)
+        waiter = self.opener(point)
+        file = waiter.call(open_data)
+        waiter.begin(lock_and_overwrite, file)
+        wait_for("the node to queue", lambda: any(b"node-stopping" in value for value in self.lists().values()))
+        self.bed.signal("stopping", signal.SIGTERM)
+        self.assertNotEqual(0, waiter.result())
+        self.assertRegex((self.b / self.name / "data").read_text(), r"^\d+$")
 
     def test_the_lock_ends_with_its_node(self):
         self.holder(self.bed.mount("dying", "--ttl", "2"))

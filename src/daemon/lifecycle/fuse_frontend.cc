@@ -234,12 +234,13 @@ void FuseFrontend::kill_lock_holders(fs::Filesystem& fs) {
 void FuseFrontend::set_watchdog(Time expiry) { fuse::set_watchdog(d_.supervised.watchdog, expiry); }
 
 void FuseFrontend::fail() {
-  kernel_.host_locks()->drop_proxies();
   if (session_) session_->fail();
+  kernel_.host_locks()->drop_proxies();
 }
 
 void FuseFrontend::refuse(Reason reason) {
   if (session_) session_->refuse(reason);
+  kernel_.host_locks()->drop_proxies();  // not earlier: their waiters could change the directory
 }
 
 void FuseFrontend::release_unmount() {
@@ -249,7 +250,6 @@ void FuseFrontend::release_unmount() {
 void FuseFrontend::unmount(bool force) {
   d_.mount.refresh(kHostTimeout);
   if (device_.empty() || d_.state.unmounted()) return;
-  kernel_.host_locks()->drop_proxies();
   release_unmount();  // this process is the one that waits
   if (!daemon::unmount(d_.runtime, d_.mount.status().mountpoint, device_, force))
     ETCFS_LOG_WARN("the mount was busy: calls on its open files now fail");

@@ -76,7 +76,7 @@ void send_offer(const Fd& socket, const HeldMount& mount) {
   send_message(socket, mount.identity + std::string(with_barrier ? kBarrierSuffix : ""),
                mount.descriptors);
   if (with_barrier) send_message(socket, kBarrierSuffix, mount.barrier);
-  send_message(socket, kProxyStoreText, {&mount.proxy_store, 1});
+  if (mount.proxy_store.get() >= 0) send_message(socket, kProxyStoreText, {&mount.proxy_store, 1});
 }
 
 std::optional<HeldMount> receive_offer(const Fd& socket) {
@@ -89,8 +89,7 @@ std::optional<HeldMount> receive_offer(const Fd& socket) {
     if (!receive_message(socket, mount.barrier)) return std::nullopt;
     mount.lacks_barrier = mount.barrier[0].get() < 0;
   }
-  if (receive_message(socket, {&mount.proxy_store, 1}) != kProxyStoreText)
-    mount.proxy_store = Fd(os::open_descriptor_store());
+  if (!receive_message(socket, {&mount.proxy_store, 1})) return std::nullopt;
   return mount;
 }
 
@@ -98,10 +97,10 @@ std::optional<HeldMount> receive_offer(const Fd& socket) {
 
 HeldMount HeldMount::copy_of(const Supervised& supervised, const std::string& identity) {
   const auto copy = [](int fd) { return Fd(::fcntl(fd, F_DUPFD_CLOEXEC, STDERR_FILENO + 1)); };
-  HeldMount mount{.descriptors = {copy(supervised.fuse_fd), copy(supervised.memory[0]),
+  HeldMount mount{.proxy_store = copy(supervised.proxy_store),
+                  .descriptors = {copy(supervised.fuse_fd), copy(supervised.memory[0]),
                                   copy(supervised.memory[1]), copy(supervised.request_journal),
                                   Fd(::eventfd(0, EFD_CLOEXEC))},
-                  .proxy_store = copy(supervised.proxy_store),
                   .identity = identity};
   if (has_barrier(supervised))
     std::ranges::transform(supervised.barrier, mount.barrier.begin(), copy);
@@ -216,6 +215,17 @@ std::set<Role> HolderDirectory::other_roles() const {
   for (const Peers peers = connect_to_others(); const auto& [role, socket] : peers.connected)
     roles.insert(role);
   return roles;
+}
+
+void HolderDirectory::follow_owner(HeldMount& mount) const {
+  const std::uint64_t server = last_to_serve(mount.borrow());
+  if (server == mount.store_of_server) return;
+  for (const Peers peers = connect_to_others(); const auto& [role, socket] : peers.connected) {
+    auto offer = role == Role::kOwner ? receive_offer(socket) : std::nullopt;
+    if (!offer) continue;
+    mount.proxy_store = std::move(offer->proxy_store);
+    mount.store_of_server = server;
+  }
 }
 
 HolderDirectory::Fetched HolderDirectory::fetch() const {

@@ -28,12 +28,14 @@ enum class Role {
 // Everything that keeps a mount alive.
 struct HeldMount {
   enum Index { kFuse, kMemory0, kMemory1, kJournal, kEndEvent, kCount };
+  // May be unset. It is closed last, because that can wait for the end of the FUSE connection.
+  block::Fd proxy_store = block::Fd();
+  std::uint64_t store_of_server = 0;  // see HolderDirectory::follow_owner()
   std::array<block::Fd, kCount> descriptors;
   std::array<block::Fd, 2> barrier{block::Fd(),
                                    block::Fd()};  // unset if the mount has no sync barrier
-  block::Fd proxy_store = block::Fd();
-  std::string identity;        // the settings that every owner must share
-  bool lacks_barrier = false;  // the mount had one, but its sender did not
+  std::string identity;                           // the settings that every owner must share
+  bool lacks_barrier = false;                     // the mount had one, but its sender did not
 
   static HeldMount copy_of(const Supervised& supervised, const std::string& identity);
   Supervised borrow() const;
@@ -69,6 +71,9 @@ class HolderDirectory {
     bool certain = true;  // false: there may be a holder that has not replied
   };
   Fetched fetch() const;
+  // Replaces the proxy store by the owner's, once for each serving process. Nobody could release
+  // the proxies of a store that the owner does not have.
+  void follow_owner(HeldMount& mount) const;
 
  private:
   struct Peers;

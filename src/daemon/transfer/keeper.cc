@@ -35,6 +35,7 @@ class Keeper {
       mount_ = std::move(fetched.mount);
       ETCFS_LOG_INFO("keeping a mount", log::field("mount", mount_->identity));
     }
+    holders_.follow_owner(*mount_);
     const bool announced = holders_.announce(role);
     holders_.send_copies(*mount_);
     watch_owner();

@@ -15,6 +15,7 @@
 #include "daemon/transfer/holder_directory.h"
 #include "daemon/upgrade.h"
 #include "input/mounts.h"
+#include "os/descriptor_messages.h"
 #include "os/namespace_pin.h"
 #include "os/own_files.h"
 
@@ -118,6 +119,7 @@ class Ownership {
       if (locked && certain) break;
       holders_.unlock();
       if (mount_) {
+        holders_.follow_owner(*mount_);
         const bool fit = !stop_at_ && !has_served_ && check.has_passed(config_, *mount_);
         role = fit && !config_.standby ? Role::kSuccessor : Role::kStandby;
         if (holders_.announce(role) && fit && config_.standby) ready_.create();
@@ -128,6 +130,7 @@ class Ownership {
         defer_stop();
     }
     if (!mount_) return Supervised();
+    if (mount_->proxy_store.get() < 0) mount_->proxy_store = block::Fd(os::open_descriptor_store());
     // If our own handover has failed, serve for a while before the next try.
     if (yielded && last_to_serve(mount_->borrow()) == served_before_)
       no_yield_before_ = WallTimer::now() + kHandoverRetry;

@@ -1,6 +1,7 @@
 #include "fs/data/shared_memory.h"
 
 #include <algorithm>
+#include <utility>
 #include <vector>
 
 #include "base/log.h"
@@ -178,12 +179,15 @@ void SharedMemory::note_mapped_write(Ino ino) {
   const bool shared =
       d_.advisory.may_have_key(ino) || d_.cache.file_lock(ino) != LockMode::kExclusive;
   if (!shared || !attached_.at(ino).changed || d_.lifecycle.stopping()) return;
-  attached_.at(ino).marked = true;
+  const bool was_marked = std::exchange(attached_.at(ino).marked, true);
   const auto store = [this, ino] {
     if (store_mark(ino) && !in_transaction_.contains(ino) && !d_.lifecycle.closed())
       d_.lifecycle.spawn([this, ino] { after_release(ino); });
   };
-  await_task(d_.lifecycle, store, kLeasePoll, [this] { return !d_.lease.serving(); });
+  if (d_.lease.serving())
+    await_task(d_.lifecycle, store, kLeasePoll, [this] { return !d_.lease.serving(); });
+  else if (!was_marked)
+    d_.lifecycle.spawn(store);
 }
 
 Result<void> SharedMemory::mark(Ino ino) {

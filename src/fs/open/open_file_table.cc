@@ -223,9 +223,9 @@ Result<void> OpenFileTable::check_change(Ino ino, Handle handle) {
   return Reason::kIo;
 }
 
-void OpenFileTable::note_outdated(Handle handle) {
+void OpenFileTable::note_outdated(Handle handle, bool outdated) {
   OpenFile& file = handles_.at(handle);
-  file.outdated = true;
+  file.outdated = outdated;
   if (!(file.flags & O_APPEND) && !file.directory) file.new_failure = true;
   journal(handle, file);
 }

@@ -198,7 +198,7 @@ class OpenFileTable {
   // For a change of a file's data. kIo if it would build on a loss.
   Result<void> check_change(Ino ino, Handle handle);
   // Another node has changed the file during a fence. From now on, the handle can only append.
-  void note_outdated(Handle handle);
+  void note_outdated(Handle handle, bool outdated = true);
   Result<void> check_overwrite(Handle handle) const;
   // kIo if the file or directory must not get a new name.
   Result<void> check_complete(Ino ino);

@@ -27,16 +27,17 @@ void DirectoryLocks::start() {
   for (const auto& [ino, mode] : d_.host->proxies()) directories_[ino].proxy = mode;
   for (const auto& [ino, lock] : holders_.locks())
     if (standing(ino).earlier >= lock.mode) directories_[ino].kept = lock.mode;
-  for (const auto& [handle, file] : d_.opens.handles())
+  for (const auto& [handle, file] : d_.opens.handles()) {
     if (file.directory) handles_[handle] = file.ino;
+    if (file.directory && file.outdated) unproven_.insert(file.ino);
+  }
   for (const auto& [handle, ino] : handles_) {
     holders_.on_open(ino, handle, DirectoryHolders::kUnknown, Time{});
     sampler_.note_opened(handle);
     const FlockStanding list = standing(ino);
-    if (const FlockMode held = std::max(list.own, list.earlier); held != kNoFlock)
-      directories_[ino].local.held = held;
-    else if (d_.generation == 0 || d_.opens.file(handle)->outdated)
-      unproven_.insert(ino);
+    const FlockMode held = std::max(list.own, list.earlier);
+    if (held == kNoFlock && d_.generation == 0) unproven_.insert(ino);
+    if (held != kNoFlock && !unproven_.contains(ino)) directories_[ino].local.held = held;
     count_open(ino);
   }
   for (const auto& [ino, stored] : d_.lists.all()) on_list_changed(ino);
@@ -158,7 +159,7 @@ void DirectoryLocks::count_close(Ino ino) {
     if (found != directories_.end()) {
       found->second.local = {};
       found->second.known_at = rt::now();
-      end_exposure(found->second);
+      end_exposure(ino, found->second);
     }
   }
   classify(ino);
@@ -206,6 +207,8 @@ void DirectoryLocks::on_sample(const FlockTable& table, Time began) {
         found != table.directories.end() && found->second.held != kNoFlock) {
       unproven_.insert(ino);
       note_held(ino, found->second.held);
+    } else {
+      note_conflict(ino, false);
     }
     classify(ino);
   }
@@ -217,7 +220,7 @@ void DirectoryLocks::on_sample(const FlockTable& table, Time began) {
     holders_.note_locked(d_.processes, ino, local.held);
     const bool exposed = directory.exposure != kNoFlock;
     if (exposed && local.held == kNoFlock && standing(ino).others == kNoFlock)
-      end_exposure(directory);
+      end_exposure(ino, directory);
     if (std::exchange(directory.local, local) == local && !exposed) continue;
     classify(ino);
     reconcile_soon(ino);
@@ -245,13 +248,14 @@ DirectoryLocks::Directory* DirectoryLocks::note_held(Ino ino, FlockMode mode) {
 }
 
 // The handles carry the mark to the next serving process, which may no longer see the other lock.
-void DirectoryLocks::note_conflict(Ino ino) {
+void DirectoryLocks::note_conflict(Ino ino, bool conflicts) {
   for (const Handle handle : holders_.handles_of(ino))
-    if (const OpenFile* file = d_.opens.file(handle); file && !file->outdated)
-      d_.opens.note_outdated(handle);
+    if (const OpenFile* file = d_.opens.file(handle); file && file->outdated != conflicts)
+      d_.opens.note_outdated(handle, conflicts);
 }
 
-void DirectoryLocks::end_exposure(Directory& directory) {
+void DirectoryLocks::end_exposure(Ino ino, Directory& directory) {
+  note_conflict(ino, false);
   directory.exposure = kNoFlock;
   directory.conflict_since.reset();
   directory.refused = false;
@@ -347,7 +351,7 @@ Result<void> DirectoryLocks::set_proxy(Ino ino, Directory& directory, FlockMode 
   classify(ino);
   const Result<void> done = d_.host->set_proxy(ino, mode);
   directory.proxy = done ? mode : kNoFlock;
-  if (done && mode != kNoFlock && mode >= directory.exposure) end_exposure(directory);
+  if (done && mode != kNoFlock && mode >= directory.exposure) end_exposure(ino, directory);
   if (!done && done.error() == Reason::kWouldBlock && directory.exposure != kNoFlock)
     note_conflict(ino);
   if (exclude_each_other(directory.proxy, directory.local.held))
@@ -432,7 +436,7 @@ Result<void> DirectoryLocks::await_lock(Ino ino, Directory& directory, FlockMode
     if (late) return {};
     if (std::min(standing(ino).own, directory.limit) < mode) continue;
     if (!access.may_wait) return {};
-    end_exposure(directory);
+    end_exposure(ino, directory);
     classify(ino);
     return Reason::kStale;
   }

@@ -96,8 +96,8 @@ class DirectoryLocks {
   bool needs_samples() const;
   void on_sample(const FlockTable& table, Time began);
   Directory* note_held(Ino ino, FlockMode mode);
-  void note_conflict(Ino ino);
-  static void end_exposure(Directory& directory);
+  void note_conflict(Ino ino, bool conflicts = true);
+  void end_exposure(Ino ino, Directory& directory);
 
   void reconcile_soon(Ino ino);
   void await_reconciled(Ino ino, Time deadline);
