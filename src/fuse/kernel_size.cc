@@ -14,7 +14,6 @@
 #include <mutex>
 #include <optional>
 #include <thread>
-#include <tuple>
 
 #include "base/assert.h"
 #include "base/log.h"
@@ -125,15 +124,12 @@ bool look_until_known(const OwnMount& mount, Ino ino, std::chrono::microseconds 
   return known.value_or(false);
 }
 
-// Until the kernel's copy of `part` equals the answer.
-template <class Part>
-bool ask_until_applied(const OwnMount& mount, Ino ino, std::chrono::microseconds longest_pause,
-                       const std::function<bool()>& over, Part part) {
-  return look_until_known(mount, ino, longest_pause, over, [part](int fd) -> std::optional<bool> {
-    const auto answered = look_at(fd, AT_STATX_FORCE_SYNC), has = look_at(fd, AT_STATX_DONT_SYNC);
-    if (!answered || !has) return std::nullopt;
-    return part(*answered) == part(*has);
-  });
+// The kernel asks for the size under the inode's lock then, so no write can overtake the reply.
+void seek_to_end(const OwnMount& mount, Ino ino) {
+  const int fd = open_inode(mount, ino, O_RDONLY | O_NONBLOCK | O_NOATIME);
+  if (fd < 0) return;
+  ::lseek(fd, 0, SEEK_END);
+  ::close(fd);
 }
 
 }  // namespace
@@ -177,13 +173,24 @@ bool is_own_question(std::int32_t tid) {
 }
 
 bool ask_for_size(const OwnMount& mount, Ino ino, const std::function<bool()>& over) {
-  return ask_until_applied(mount, ino, kLongestPause, over,
-                           [](const struct statx& s) { return s.stx_size; });
+  return look_until_known(mount, ino, kLongestPause, over, [](int fd) -> std::optional<bool> {
+    const auto answered = look_at(fd, AT_STATX_FORCE_SYNC), has = look_at(fd, AT_STATX_DONT_SYNC);
+    if (!answered || !has) return std::nullopt;
+    return answered->stx_size == has->stx_size;
+  });
 }
 
 bool ask_for_permissions(const OwnMount& mount, Ino ino, const std::function<bool()>& over) {
-  return ask_until_applied(mount, ino, kLook, over, [](const struct statx& s) {
-    return std::tuple(s.stx_mode, s.stx_uid, s.stx_gid);
+  return look_until_known(mount, ino, kLongestPause, over, [&](int fd) -> std::optional<bool> {
+    const auto answered = look_at(fd, AT_STATX_FORCE_SYNC);
+    if (!answered) return std::nullopt;
+    const auto is_applied = [&] {
+      const auto has = look_at(fd, AT_STATX_DONT_SYNC);
+      return has && has->stx_mode == answered->stx_mode && has->stx_uid == answered->stx_uid &&
+             has->stx_gid == answered->stx_gid;
+    };
+    if (S_ISREG(answered->stx_mode) && !is_applied()) seek_to_end(mount, ino);
+    return is_applied();
   });
 }
 

@@ -150,17 +150,19 @@ class Permissions(testbed.Case):
 
     def test_a_new_mode_applies_beside_a_writer(self):
         """Each write makes the kernel discard the replies that it has overtaken."""
-        make_file(self.a / "busy", 0o600)
-        writer = subprocess.Popen(["perl", "-e", "open F, '+<', shift; sysseek(F, 0, 0), syswrite F, 'x' while 1",
-                                   self.b / "busy"])
-        self.addCleanup(writer.wait)
-        self.addCleanup(writer.kill)
-        wrong = []
-        for number in range(60):
-            os.chmod(self.a / "busy", 0o604 if number % 2 else 0o600)
-            if as_user(STRANGER, os.access, self.b / "busy", os.R_OK) != bool(number % 2):
-                wrong.append(number)
-        self.assertEqual([], wrong)
+        for name, step in {"overwritten": "sysseek(F, 0, 0)", "extended": "0"}.items():
+            make_file(self.a / name, 0o600)
+            script = f"open F, '+<', shift; {step}, syswrite F, 'x' while 1"
+            writer, wrong = subprocess.Popen(["perl", "-e", script, self.b / name]), []
+            try:
+                for number in range(40):
+                    os.chmod(self.a / name, 0o604 if number % 2 else 0o600)
+                    if as_user(STRANGER, os.access, self.b / name, os.R_OK) != bool(number % 2):
+                        wrong.append(number)
+            finally:
+                writer.kill()
+                writer.wait()
+            self.assertEqual([], wrong, name)
 
     def test_an_acl_cached_before_a_restart_is_invalidated(self):
         make_file(self.b / "granted", 0o600)

@@ -53,7 +53,7 @@ class KernelPermissions {
     std::uint32_t mode = 0, uid = 0, gid = 0;  // no mode: unknown
     friend bool operator==(const Permissions&, const Permissions&) = default;
   };
-  static constexpr Nanos kTimeout = 250ms;
+  static constexpr Nanos kTimeout = 1s;
 
   template <class Record>
   static Permissions of(const Record& record) {
