@@ -136,6 +136,19 @@ class MappedHoles(Base):
         self.bed.remount("a")
         self.assertTrue(expected == (self.a / "f").read_bytes())
 
+    def test_a_store_after_a_read_gets_the_reserve_from_another_node(self):
+        with open_raw(self.a / "f") as f:
+            f.truncate(BLOCK)
+        self.fill(0)
+        with open_raw(self.b / "f") as f, mmap.mmap(f.fileno(), 0) as mapping:
+            os.pread(f.fileno(), BLOCK, 0)
+            if (child := os.fork()) == 0:
+                mapping[0] = 7
+                os._exit(0)
+            ended = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+            mapping.flush()
+        self.assertIn((ended, (self.c / "f").read_bytes()[0]), ((0, 7), (-signal.SIGBUS, 0)))
+
     def test_stores_keep_their_room_while_another_node_fills_the_device(self):
         with open_raw(self.a / "f") as f:
             f.truncate(16 * MIB)

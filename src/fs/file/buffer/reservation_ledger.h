@@ -101,10 +101,12 @@ class ReservationLedger {
     return {};
   }
   // For stores through a mapping that have found no room: half of the overwrite reserve. May block.
-  Result<void> overdraw(Reservation& into, std::uint64_t blocks) {
-    into.reset();
-    ETCFS_CHECK(space_.reserve_without_asking(blocks, space_.overwrite_reserve() / 2));
-    into.add(blocks);
+  Result<void> overdraw(Reservation& into, const InodeRef& inode, std::uint64_t blocks) {
+    const std::uint64_t left = space_.overwrite_reserve() / 2;
+    ETCFS_CHECK(
+        admit(into, inode, {.blocks = blocks + left, .patience = SpaceDemand::Patience::kNone}));
+    into.hand_over(left);
+    release(*inode, left);
     return {};
   }
   // For the defragmenter and for padding, which get blocks only while there are plenty.

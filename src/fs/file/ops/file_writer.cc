@@ -380,8 +380,8 @@ Result<void> FileWriter::reserve(const InodeRef& inode, Plan& plan, SpaceDemand 
   };
   if (has_fallen() || d_.host.make_room(inode->rec().volume)) return {};
   if (has_fallen()) return {};  // a release may have ended in between
-  return plan.mapped && d_.ledger.overdraw(plan.reservation, demand.blocks) ? Result<void>()
-                                                                            : admitted;
+  if (plan.mapped && d_.ledger.overdraw(plan.reservation, inode, demand.blocks)) return {};
+  return admitted;
 }
 
 // --- The phase that does not block
