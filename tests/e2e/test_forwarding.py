@@ -224,6 +224,18 @@ assert mapping[9999:10001] == b"bA"
 
         self.repeat_until_served(scenario)
 
+    def test_the_creator_of_a_file_finds_what_the_serving_node_has_added(self):
+        def scenario(paths):
+            sender, server = self.sender_and_server()
+            with open(paths[sender] / "f", "x+b") as created, open(os.devnull, "wb") as null:
+                with open(paths[server] / "f", "ab") as other:
+                    other.write(b"added")
+                self.assertEqual(5, os.sendfile(null.fileno(), created.fileno(), 0, 100))
+            (paths[server] / "f").unlink()
+            return self.metric(server, "served_directories") > 0
+
+        self.repeat_until_served(scenario)
+
     def test_locks_shows_the_mode_of_a_directory_and_its_reason(self):
         def modes(path):
             directories = self.report("locks", path)["directories"]

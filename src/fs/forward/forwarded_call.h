@@ -89,7 +89,7 @@ class ForwardedCall {
   bool store_files(Family family);
   // Follows a change that has taken effect.
   Result<void> finish(const Caller& caller, Ino ino, Handle handle = 0, std::uint64_t value = 0);
-  Result<Attr> current_attributes(Ino ino);
+  Result<Attr> current_attributes(Ino ino, LockMode mode = LockMode::kShared);
 
   const Deps& d_;
   const Ino ino_;

@@ -35,9 +35,9 @@ Result<void> ForwardedCall::finish(const Caller& caller, Ino ino, Handle handle,
 
 // For a reply that comes from the receipt, or that a grant has overtaken. After ESTALE the kernel
 // would repeat the change.
-Result<Attr> ForwardedCall::current_attributes(Ino ino) {
-  const Result<InodeRef> locked = d_.runner.run(
-      Access::kRead, [ino](Attempt& a) { return a.inode_or_removed(ino, LockMode::kShared); });
+Result<Attr> ForwardedCall::current_attributes(Ino ino, LockMode mode) {
+  const Result<InodeRef> locked =
+      d_.runner.run(Access::kRead, [&](Attempt& a) { return a.inode_or_removed(ino, mode); });
   if (!locked) return locked.error() == Reason::kStale ? Reason::kIo : locked.error();
   return attributes_of(**locked, d_.io);
 }
@@ -157,8 +157,11 @@ Forwarded<Created> ForwardedCall::create(const Caller& caller, const NameChange&
   const OpenReply opened = open_handle(ino, open_flags);
   if (const Result<void> done = finish(caller, ino, opened.handle); !done) {
     file = done.error();
-  } else if (file->mode == 0 && (file = current_attributes(ino))) {
-    d_.kernel.note_forwarded_size(*file);
+  } else if (file->mode == 0 || (open_flags & O_ACCMODE) != O_WRONLY) {
+    // A reader borrows the file. The return tells others that it is open, so they announce growth.
+    const bool maps = may_map_writable(open_flags);
+    file = current_attributes(ino, maps ? LockMode::kExclusive : LockMode::kShared);
+    if (file) d_.kernel.note_forwarded_size(*file);
   }
   if (file) return Created{{ino, *file}, opened};
   if (file.error() != Reason::kFenced) (void)d_.opener.close(opened.handle);
