@@ -10,7 +10,8 @@ namespace {
 
 // The kernel can delay an invalidation until another request, such as a truncate, has its reply.
 constexpr Nanos kEvictionTimeout = 5s;
-constexpr Nanos kRefusalLifetime = 10ms;
+constexpr Nanos kRefusalLifetime = 5ms;
+constexpr unsigned kRestartedFault = 8;  // refusals in a row; one fault sends two or three READs
 
 bool means_no_room(Reason reason) {
   return reason == Reason::kNoSpace || reason == Reason::kQuota || reason == Reason::kMetadataFull;
@@ -57,13 +58,14 @@ Result<void> MappedHoles::reserve(const InodeRef& file, std::uint64_t from, std:
                                   std::int32_t thread) {
   if (d_.cache.find_file(file->ino) != file) return {};  // the lock was released meanwhile
   std::erase_if(refusals_, [](const auto& entry) { return entry.second.expires <= rt::now(); });
-  if (const auto last = refusals_.find(thread);
-      last != refusals_.end() && last->second.file == file->ino)
-    return last->second.reason;
+  const auto found = refusals_.find(thread);
+  const Refusal last =
+      found != refusals_.end() && found->second.file == file->ino ? found->second : Refusal{};
+  if (last.in_a_row >= kRestartedFault) return last.reason;
   const Result<void> reserved = reserve_pinned(file, HoleReservations::find(file, from, to).blocks);
   if (reserved || !means_no_room(reserved.error())) return {};
-  refusals_.insert_or_assign(thread,
-                             Refusal{file->ino, reserved.error(), rt::now() + kRefusalLifetime});
+  refusals_[thread] = {file->ino, reserved.error(), last.in_a_row + 1,
+                       rt::now() + kRefusalLifetime};
   return reserved;
 }
 

@@ -52,8 +52,9 @@ class MappedHoles {
  private:
   struct Refusal {
     Ino file;
-    Reason reason;
-    Time expires;
+    Reason reason = Reason::kNoSpace;
+    unsigned in_a_row = 0;
+    Time expires{};
   };
 
   bool is_running() const { return !stopped_ && !d_.stream.fenced(); }

@@ -219,10 +219,13 @@ class Run:
         finally:
             sightings = watcher.stop_watching() if watcher else []
         self.last_change = call.title() + (f" with {got.error}" if got.error else "")
-        if got.count and self._limited(limits.READ_ONLY_STORE, step):
-            expect_error(self._agents[call.node].perform(call.but(verb="flush", via="msync"), 0).error, "EROFS")
-            self.close(lambda node, _: node == call.node)  # Each descriptor reports the loss.
-            return
+        if call.size and self._limited(limits.READ_ONLY_STORE, step):
+            # A direct read dirties its buffer even if it returns nothing.
+            error = self._agents[call.node].perform(call.but(verb="flush", via="msync"), 0).error
+            if error or got.count:
+                expect_error(error, "EROFS")
+                self.close(lambda node, _: node == call.node)  # Each descriptor reports the loss.
+                return
         if "EROFS" in step.refusals and (got.count or not (got.error or call.verb in ("write", "copy"))):
             raise Mismatch("success instead of EROFS")
         self._compare(step, got)
