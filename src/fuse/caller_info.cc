@@ -1,6 +1,7 @@
 #include "fuse/caller_info.h"
 
 #include <linux/capability.h>
+#include <sched.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -84,6 +85,8 @@ std::optional<SystemCall> await_system_call(std::int32_t tid) {
   std::string text;
   for (Nanos pause = 10us; !rt::cancelled(); pause = std::min<Nanos>(2 * pause, 1ms)) {
     text = read_proc(tid, "syscall");
+    // The daemon has often preempted the thread that woke it. A timer would take much longer.
+    if (text.starts_with("running") && ::sched_yield() == 0) text = read_proc(tid, "syscall");
     if (!text.starts_with("running") || rt::now() >= deadline) break;
     rt::sleep_for(pause);
   }

@@ -402,6 +402,7 @@ void KernelCoherence::announce_orphan(const InodeState& file, Time deadline) {
 void KernelCoherence::note_loaded(InodeState& inode) {
   if (k_.copies.is_inherited(inode.ino)) k_.permissions.note_unknown(inode.ino);
   k_.copies.note_loaded(inode);
+  k_.sizes.note_loaded(inode.ino);
   if (k_.copies.is_inherited(inode.ino)) k_.holes.note_inherited(inode.ino);
 }
 
