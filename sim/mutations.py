@@ -807,7 +807,7 @@ add_directed([
     ("dependents: a unit is only a session", DEPENDENTS, "known.has_own_cgroup", "false", "AUnitIsBarred"),
     ("dependents: a killed holder bars its supervisor", STOPPER, "counts_as_crashed(*on_behalf_of(author))", "false",
      "TheSupervisor"),
-    ("dependents: an outdated descriptor overwrites", OPEN_FILES, "file.outdated = true;", "", "AnOldDescriptor"),
+    ("dependents: an outdated descriptor overwrites", OPEN_FILES, "file.outdated = outdated;", "", "AnOldDescriptor"),
 ], "scenario_test Dependents")
 
 # Lock masters. The fifth field is as above.

@@ -39,6 +39,7 @@ class Step:
     size_is_stale: bool  # The other node has resized the file since this one last asked for the size.
     node_can_store: bool
     refusals: set
+    source_flags: set
 
     @property
     def appends(self):
@@ -181,14 +182,15 @@ class Run:
         step = Step(call, number, self._flags.get((call.node, call.fd), set()), size, position,
                     any((call.node, fd[0]) in self._stale for fd in (call.fd, call.source) if fd),
                     any(node == call.node and "rw" in flags for (node, _), flags in self._flags.items()),
-                    self._site.errors())
+                    self._site.errors(), self._flags.get((call.node, call.source), set()))
         if step.stores:  # POSIX leaves open what becomes of a store beyond the end.
             step.call = call.but(size=max(0, min(call.size, size - at)))
         return step
 
     def _perform(self, step):
         call = step.call
-        if self._limited(limits.QUEUED_APPEND_FLAGS, step) or self._limited(limits.STALE_SIZE_LIMIT, step):
+        if any(self._limited(limit, step)
+               for limit in (limits.QUEUED_APPEND_FLAGS, limits.STALE_SIZE_LIMIT, limits.PINNED_MAPPING)):
             return
         if call.verb in CHANGES:
             self._change(step)
@@ -219,13 +221,10 @@ class Run:
         finally:
             sightings = watcher.stop_watching() if watcher else []
         self.last_change = call.title() + (f" with {got.error}" if got.error else "")
-        if call.size and self._limited(limits.READ_ONLY_STORE, step):
-            # A direct read dirties its buffer even if it returns nothing.
-            error = self._agents[call.node].perform(call.but(verb="flush", via="msync"), 0).error
-            if error or got.count:
-                expect_error(error, "EROFS")
-                self.close(lambda node, _: node == call.node)  # Each descriptor reports the loss.
-                return
+        if got.count and self._limited(limits.READ_ONLY_STORE, step):
+            expect_error(self._agents[call.node].perform(call.but(verb="flush", via="msync"), 0).error, "EROFS")
+            self.close(lambda node, _: node == call.node)  # Each descriptor reports the loss.
+            return
         if "EROFS" in step.refusals and (got.count or not (got.error or call.verb in ("write", "copy"))):
             raise Mismatch("success instead of EROFS")
         self._compare(step, got)
