@@ -129,7 +129,7 @@ class MountHandover(testbed.Case):
             holder.stdout.readline()
             self.eventually(1, lambda: subprocess.run(["flock", "-n", self.file, "true"]).returncode)
             waiter = subprocess.Popen(["flock", self.file, "touch", self.file / "done"])
-            wait_for("the wait", lambda: any("->" in line and f" {waiter.pid} " in line for line in open("/proc/locks")))
+            wait_for("the wait", lambda: any("->" in row and f" {waiter.pid} " in row for row in open("/proc/locks")))
             self.kill_container(owner)
             self.etcfs()
             self.keeper()

@@ -10,7 +10,7 @@
 namespace etcfs::fs {
 namespace {
 
-constexpr Nanos kMappingProbePause = 1s, kStopUsersPause = 1s, kLeasePoll = 10ms;
+constexpr Nanos kMappingProbePause = 1s, kStopUsersPause = 1s, kSuspensionPoll = 10ms;
 constexpr std::size_t kMaxNeighbours = 64;  // further ones are synced only while they are open
 
 }  // namespace
@@ -185,7 +185,7 @@ void SharedMemory::note_mapped_write(Ino ino) {
       d_.lifecycle.spawn([this, ino] { after_release(ino); });
   };
   if (d_.lease.serving())
-    await_task(d_.lifecycle, store, kLeasePoll, [this] { return !d_.lease.serving(); });
+    await_task(d_.lifecycle, store, kSuspensionPoll, [this] { return !d_.lease.serving(); });
   else if (!was_marked)
     d_.lifecycle.spawn(store);
 }
