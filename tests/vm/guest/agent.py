@@ -41,6 +41,7 @@ def main() -> None:
     while True:
         with listener.accept()[0] as connection:
             if os.fork() == 0:
+                os.setsid()  # Like a new login, which an earlier one's lost changes do not concern.
                 os.dup2(0, listener.fileno(), inheritable=False)
                 signal.signal(signal.SIGCHLD, signal.SIG_DFL)
                 serve(connection)
