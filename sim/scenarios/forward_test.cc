@@ -543,6 +543,31 @@ TEST(Forwarding, ACloseWaitsForTheWriteOfAKilledProcess) {
   });
 }
 
+// The killed write's request is lost, so a later one that did not wait would be answered first.
+TEST(Forwarding, AWriteFollowsThatOfAKilledProcess) {
+  with_service([](Served& s) {
+    const auto block = [&](bool blocked) {
+      s.cluster.network().set_blocked(s.sender->host().name(), s.server->host().name(), blocked);
+    };
+    block(true);
+    std::optional<rt::CancelScope> killed;
+    s.sender->spawn([&] {
+      killed.emplace();
+      const std::string line = "line\n";
+      (void)s.sender->fs().write({}, s.log.ino, s.log.handle, 0, std::as_bytes(std::span(line)),
+                                 {.append = true});
+      killed.reset();
+    });
+    rt::sleep_for(10ms);
+    killed->cancel();
+    block(false);
+    EXPECT_EQ(s.append("later\n"), 0);
+    EXPECT_FALSE(killed);
+    rt::sleep_for(5s);
+    EXPECT_TRUE(s.server->get("log").ends_with("later\n"));
+  });
+}
+
 TEST(Forwarding, ACloseWaitsForAWriteThatIsNotRepeatedAfterARestart) {
   with_service([](Served& s) {
     s.cluster.network().set_blocked(s.sender->host().name(), s.server->host().name(), true);

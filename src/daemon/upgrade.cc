@@ -179,7 +179,8 @@ void Program::become(const Supervised& s, const std::string& mountpoint, const s
   ETCFS_LOG_ERROR("reload failed: the new program cannot be started; the old one keeps running",
                   log::field("path", path_), log::field("error", std::strerror(errno)));
   ::unsetenv(kGoOn);
-  (void)inherited_proxy_store();
+  ::unsetenv(kProxyStore);
+  ::fcntl(s.proxy_store, F_SETFD, FD_CLOEXEC);
 }
 
 std::optional<Continued> continued() {

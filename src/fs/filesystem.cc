@@ -159,7 +159,8 @@ Result<OpenReply> Filesystem::open(const Caller& caller, Ino ino, int open_flags
 
 Result<ReadReply> Filesystem::read(Ino ino, Handle handle, std::uint64_t offset, std::size_t size,
                                    bool direct) {
-  return tree_of(ino).read(ino, handle, offset, size, direct);
+  const auto read = [&] { return tree_of(ino).read(ino, handle, offset, size, direct); };
+  return direct ? impl_->coherence.read_into_buffer(ino, offset, std::ref(read)) : read();
 }
 
 Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle handle,
@@ -167,8 +168,9 @@ Result<std::size_t> Filesystem::write(const Caller& caller, Ino ino, Handle hand
                                       WriteFlags flags, block::Buffer* buffer) {
   if (meta::in_snapshots(ino)) return Reason::kReadOnly;
   Components* const live = impl_.get();
-  ETCFS_CHECK(live->access.may_use(ino));
-  if (const Result<void> admitted = live->authorship.admit_write(handle, flags); !admitted) {
+  Result<void> admitted = live->access.may_use(ino);
+  if (admitted) admitted = live->authorship.admit_write(handle, flags);
+  if (!admitted) {
     write_refused(ino, offset, data.size(), flags);
     return admitted.error();
   }
@@ -226,7 +228,7 @@ Result<void> Filesystem::readdir(Ino ino, Handle, std::uint64_t offset, bool plu
 
 Result<void> Filesystem::releasedir(Ino ino, Handle handle) {
   volumes_->sessions.close(handle);
-  impl_->directory_locks.on_close(handle);
+  impl_->directory_locks.on_close(ino, handle);
   return tree_of(ino).releasedir(handle);
 }
 

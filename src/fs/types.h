@@ -155,7 +155,9 @@ struct OpenDescriptor {
   bool stops_holders = false;    // it lost a lock, so its processes change nothing any more
   bool holders_pending = false;  // they have yet to be found
   bool new_failure = false;      // it has failed since the end of the last rejoin
-  bool outdated = false;         // another node has changed the file in a fence: it only appends
+  // A file's: another node has changed it in a fence, so it only appends. A directory's: its flock
+  // may have conflicted with that of another node.
+  bool outdated = false;
   std::int32_t opener = 0;       // a thread; not journaled
   Time opened{};
   std::shared_ptr<const Process> opener_process;  // not journaled

@@ -80,6 +80,10 @@ struct KernelCache::Impl {
   void start_next_expiry(const std::shared_ptr<Impl>& self, Ino directory);
   bool expire(int fd, Expiry& expiry);
   void run_and_wait(const std::shared_ptr<Impl>& self, std::vector<std::function<void()>> jobs);
+  // Runs in a thread until the kernel knows what it is to learn, or until its argument is true.
+  using Lesson = std::function<bool(const std::function<bool()>&)>;
+  // `if_stuck` may be empty. It runs beside `lesson` unless that ends at once.
+  bool teach(const std::shared_ptr<Impl>& self, Time deadline, Lesson lesson, Lesson if_stuck);
 
   rt::Runtime& runtime;
   // -1: nothing is cached in the kernel. A job takes the number along: its thread has a descriptor
@@ -128,6 +132,8 @@ bool KernelCache::can_expire_names() const { return impl_->expire_entries; }
 bool KernelCache::orders_attributes() const { return impl_->protocol_minor >= kMinorOfLinux516; }
 
 void KernelCache::set_mount(OwnMount mount) { impl_->mount = std::move(mount); }
+
+const OwnMount& KernelCache::mount() const { return impl_->mount; }
 
 void KernelCache::set_maps_direct(bool can) { impl_->maps_direct = can; }
 
@@ -331,9 +337,10 @@ void KernelCache::break_leases(Ino file, bool writes) {
   impl_->writers.submit([impl = impl_, mount = impl_->mount] { impl->leases.run(mount); });
 }
 
-bool KernelCache::teach_size(Ino ino, std::uint64_t size, Time deadline) {
+bool KernelCache::Impl::teach(const std::shared_ptr<Impl>& self, Time deadline, Lesson lesson,
+                              Lesson if_stuck) {
   rt::assert_in_fiber();
-  if (impl_->descriptor < 0) return true;
+  if (descriptor < 0) return true;
   struct Teaching {
     std::atomic<bool> over{false};
     bool known = false;
@@ -341,11 +348,10 @@ bool KernelCache::teach_size(Ino ino, std::uint64_t size, Time deadline) {
     rt::Condition changed;
   };
   const auto t = std::make_shared<Teaching>();
-  const auto over = [t] { return t->over.load(); };
-  const auto start = [&](std::function<bool()> learns) {
+  const auto start = [&](Lesson learns) {
     t->left++;
-    impl_->sizes.submit([impl = impl_, t, learns = std::move(learns)] {
-      const bool known = learns();
+    sizes.submit([impl = self, t, learns = std::move(learns)] {
+      const bool known = learns([t] { return t->over.load(); });
       if (known) t->over = true;
       impl->post([t, known] {
         t->left--;
@@ -355,28 +361,27 @@ bool KernelCache::teach_size(Ino ino, std::uint64_t size, Time deadline) {
     });
   };
   const auto ended = [&] { return t->known || t->left == 0; };
-  const OwnMount& mount = impl_->mount;
-  start([=] { return ask_for_size(mount, ino, over); });
+  start(std::move(lesson));
   const rt::WaitScope wait_scope(rt::WaitCause::kKernel);
-  if (!t->changed.wait_until(std::min(deadline, rt::now() + kMostlyTaught), ended)) {
-    start([=] { return watch_size(mount, ino, size, over); });
-    t->changed.wait_until(deadline, ended);
-  }
+  if (if_stuck && !t->changed.wait_until(std::min(deadline, rt::now() + kMostlyTaught), ended))
+    start(std::move(if_stuck));
+  t->changed.wait_until(deadline, ended);
   t->over = true;
   return t->known;
 }
 
+bool KernelCache::teach_size(Ino ino, std::uint64_t size, Time deadline) {
+  return impl_->teach(impl_, deadline, std::bind_front(ask_for_size, mount(), ino),
+                      std::bind_front(watch_size, mount(), ino, size));
+}
+
 void KernelCache::teach_permissions(Ino ino, Time deadline) {
-  if (impl_->descriptor < 0) return;
-  const auto over = std::make_shared<std::atomic<bool>>(false);
-  const auto ended = std::make_shared<rt::Future<bool>>();
-  impl_->sizes.submit([impl = impl_, mount = impl_->mount, ino, over, ended] {
-    ask_for_permissions(mount, ino, [over] { return over->load(); });
-    impl->post([ended] { ended->set(true); });
-  });
-  const rt::WaitScope wait_scope(rt::WaitCause::kKernel);
-  ended->wait_until(deadline);
-  *over = true;
+  impl_->teach(impl_, deadline, std::bind_front(ask_for_permissions, mount(), ino), {});
+}
+
+void KernelCache::raise_size(Ino ino, std::uint64_t size) {
+  if (impl_->descriptor >= 0)
+    log_unless_gone("store", ino, notify_store_nothing(impl_->descriptor, ino, size));
 }
 
 bool KernelCache::has_inode(Ino ino) { return impl_->evictions.has_inode(ino); }

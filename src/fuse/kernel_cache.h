@@ -57,6 +57,7 @@ class KernelCache final : public fs::KernelCache {
   void break_leases(Ino file, bool writes) override;
   HostLocks* host_locks() override { return &host_locks_; }
   bool teach_size(Ino ino, std::uint64_t size, Time deadline) override;
+  void raise_size(Ino ino, std::uint64_t size) override;
   void teach_permissions(Ino ino, Time deadline) override;
   void prune(std::vector<Ino> inodes) override;
   bool has_inode(Ino ino) override;
@@ -68,6 +69,7 @@ class KernelCache final : public fs::KernelCache {
   bool only_checks_permissions(std::int32_t pid) const override;
   bool checks_target_directory(std::int32_t pid) const override;
   Placement placement_of(std::int32_t pid, const SentWrite& write) override;
+  std::optional<ReadBuffer> buffer_of(std::int32_t pid, const SentRead& read) override;
   std::optional<bool> truncates_after_write(std::int32_t pid) const override;
   bool is_faulting(std::int32_t pid) const override;
   bool maps_direct() const override;
@@ -75,6 +77,8 @@ class KernelCache final : public fs::KernelCache {
   struct Impl;
 
  private:
+  const OwnMount& mount() const;
+
   rt::Runtime& runtime_;
   std::shared_ptr<Impl> impl_;  // shared with the threads
   HostLocks host_locks_{runtime_};

@@ -1,5 +1,5 @@
 // The size that the kernel has for a file, by which it ends reads and lseek(SEEK_END), and refuses
-// page faults. No notification sets it, and the answer to a GETATTR does not where the kernel has
+// page faults. No notification lowers it, and the answer to a GETATTR does not where the kernel has
 // learned anything else of the inode since it asked: the reader then goes by the old size. So we
 // ask it ourselves, as a process that has the file open would, until it knows. Only src/fuse/*.cc
 // include this.

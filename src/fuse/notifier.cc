@@ -59,12 +59,17 @@ int notify_inval_inode(int fd, Ino ino, std::int64_t offset, std::int64_t length
   return send(fd, FUSE_NOTIFY_INVAL_INODE, {bytes_of(&out, sizeof out)});
 }
 
-// Stores no bytes. An invalidation would make the kernel discard the attributes of a reply in
-// flight. Recent kernels return EINVAL for an inode that they have, unless it is a regular file.
-bool probe_inode(int fd, Ino ino) {
+int notify_store_nothing(int fd, Ino ino, std::uint64_t offset) {
   fuse_notify_store_out out{};
   out.nodeid = to_node(ino);
-  const int error = send(fd, FUSE_NOTIFY_STORE, {bytes_of(&out, sizeof out)});
+  out.offset = offset;
+  return send(fd, FUSE_NOTIFY_STORE, {bytes_of(&out, sizeof out)});
+}
+
+// An invalidation would make the kernel discard the attributes of a reply in
+// flight. Recent kernels return EINVAL for an inode that they have, unless it is a regular file.
+bool probe_inode(int fd, Ino ino) {
+  const int error = notify_store_nothing(fd, ino, 0);
   return error == 0 || error == EINVAL;
 }
 

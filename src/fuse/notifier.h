@@ -17,6 +17,8 @@ namespace etcfs::fuse {
 int notify_expire_entry(int fd, Ino parent, std::string_view name);
 // offset < 0: attributes only; length 0: to the end.
 int notify_inval_inode(int fd, Ino ino, std::int64_t offset, std::int64_t length);
+// Touches no page, but raises the kernel's size of the file to the offset.
+int notify_store_nothing(int fd, Ino ino, std::uint64_t offset);
 // Whether the kernel has the inode. Changes nothing, and blocks only during its eviction.
 bool probe_inode(int fd, Ino ino);
 // The requests that have been read and not answered come again.

@@ -3,7 +3,6 @@
 
 import os
 import pathlib
-import signal
 
 import testbed
 from test_rejoin import Fenced
@@ -55,7 +54,7 @@ class Scripts(Fenced):
         self.assertEqual("ok", script("sibling.communicate(b''); assert sibling.returncode == 1"))
         self.assert_logged(f"{REFUSED}.* command=rm session={script.process.pid}\n")
         removals = [shell("rm in/late"), shell("setsid -w rm in/late"), shell(": >in/late"), shell("mv in/late own")]
-        for restart in (lambda: None, lambda: self.bed.kill_serving("a"), self.reload):
+        for restart in (lambda: None, lambda: self.bed.kill_serving("a"), lambda: self.bed.replace_serving("a")):
             restart()
             self.assertEqual(["EIO"] * len(removals), [script(removal) for removal in removals])
             self.assertEqual(["ok", "ok"], [script(shell("grep -q late in/late")), other("put('own/next', b'')")])
@@ -65,11 +64,6 @@ class Scripts(Fenced):
         self.assertEqual("ok", script(shell(f"{testbed.bin_dir()}/etcfsctl accept-loss {self.dir_a.parent} >&2")))
         self.assertEqual("ok", script(shell("rm in/late")))
         self.assert_fails(testbed.syncfs, self.dir_a)
-
-    def reload(self):
-        serving = self.bed.serving("a")
-        self.bed.signal("a", signal.SIGUSR2)
-        testbed.wait_for("the reload", lambda: testbed.start_time(serving) is None)
 
     def test_a_unit_and_the_caller_of_a_command(self):
         self.expect_error("a", node_logs.FENCED_WITH_LOSS)

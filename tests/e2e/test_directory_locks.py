@@ -11,6 +11,7 @@ from fcntl import LOCK_EX, LOCK_NB, LOCK_SH, LOCK_UN
 
 import testbed
 from testbed import bin_dir, run, wait_for
+from testbed.processes import waits_for_lock
 from testbed.programs import Program
 from testbed.raw_records import Records
 
@@ -99,14 +100,11 @@ class DirectoryLocks(testbed.Case):
     def waiter(self, point, mode=LOCK_EX):
         program = self.opener(point)
         program.begin(lock_and_write, mode)
-        wait_for("the program to wait in the kernel", lambda: any(
-            "->" in line and f" {program.pid} " in line for line in open("/proc/locks")))
+        wait_for("the program to wait in the kernel", lambda: waits_for_lock(program.pid))
         return program
 
     def restart(self, node, how):
-        serving = self.bed.serving(node)
-        os.kill(serving if how == signal.SIGKILL else self.bed.pid(node), how)
-        wait_for("the end of the serving process", lambda: testbed.start_time(serving) is None)
+        self.bed.replace_serving(node, kill=how == signal.SIGKILL)
         os.statvfs(self.bed.mountpoint(node))
 
     def rivals(self, mode=LOCK_EX):
@@ -191,6 +189,18 @@ class DirectoryLocks(testbed.Case):
     def test_the_lock_outlasts_a_restart_of_the_serving_process(self):
         holder = self.holder(self.a)
         self.bed.kill_serving("a")
+        self.assertEqual(0, holder.call(write))
+        self.assertFalse(self.try_lock(self.b))
+
+    def test_a_lock_that_is_taken_during_a_restart_is_honoured(self):
+        holder = self.opener(self.a)
+        supervisor, serving = self.bed.pid("a"), self.bed.serving("a")
+        os.kill(supervisor, signal.SIGSTOP)
+        try:
+            os.kill(serving, signal.SIGKILL)
+            self.assertEqual(0, holder.call(lock, LOCK_EX))
+        finally:
+            os.kill(supervisor, signal.SIGCONT)
         self.assertEqual(0, holder.call(write))
         self.assertFalse(self.try_lock(self.b))
 

@@ -2,12 +2,15 @@
 """Calls that the kernel splits, or for which it sends a request of its own or none."""
 
 import concurrent.futures
+import concurrent.futures
 import contextlib
+import ctypes
 import itertools
 import mmap
 import os
 import pathlib
 import resource
+import signal
 import signal
 import struct
 import subprocess
@@ -313,6 +316,42 @@ class Mappings(Paths):
         self.assertEqual(3 * MIB, os.pwrite(fd, b"w" * 3 * MIB, 2 * MIB))
         os.fsync(fd)
         self.assert_content(b"x" * MIB + bytes(MIB) + b"w" * 3 * MIB, on_a, on_b)
+
+    def test_a_direct_read_into_a_page_that_is_invalidated_meanwhile_is_interrupted(self):
+        third = self.bed.mount("c", *self.mount_args)
+        self.addCleanup(self.bed.umount, "c")
+
+        def has_pinned_its_buffer(thread):
+            with open(f"/proc/{thread}/stack") as file:
+                stack = file.read()
+            return "fuse_direct_" in stack and "fault" not in stack
+
+        def readv(fd, address):
+            vector = (ctypes.c_size_t * 4)(address, 512, address + 512, PAGE - 512)
+            return syscalls.call("readv", fd, ctypes.addressof(vector), 2)
+
+        for read_into in (lambda fd, address: syscalls.plain(False, fd, address, PAGE, PAGE), readv):
+            source_on_a, source_on_b = self.new()
+            target = self.b / f"d{next(numbers)}/f"  # Node a has no lock there.
+            target.parent.mkdir()
+            target.write_bytes(bytes(2 * PAGE))
+            address = self.map(self.open(target, os.O_RDWR), 2 * PAGE).address + PAGE
+            source = self.open(source_on_b, os.O_RDONLY | os.O_DIRECT)
+            os.lseek(source, PAGE, os.SEEK_SET)
+            source_on_a.write_bytes(b"s" * 2 * PAGE)
+            target_on_c = self.open(third / target.relative_to(self.b), os.O_RDONLY)
+            with concurrent.futures.ThreadPoolExecutor(1) as pool:
+                self.bed.signal("a", signal.SIGSTOP)
+                try:
+                    thread = pool.submit(threading.get_native_id).result()
+                    reading = pool.submit(outcome, read_into, source, address)
+                    testbed.wait_for("the read", lambda: has_pinned_its_buffer(thread))
+                    self.assertEqual(bytes(PAGE), os.pread(target_on_c, PAGE, PAGE))
+                finally:
+                    self.bed.signal("a", signal.SIGCONT)
+            self.assertEqual("EINTR", reading.result())
+            self.assertEqual(PAGE, read_into(source, address))
+            self.assertEqual(b"s" * PAGE, os.pread(target_on_c, PAGE, PAGE))
 
     def test_tar_archives_what_only_a_mapping_has(self):
         on_a, _ = self.new()

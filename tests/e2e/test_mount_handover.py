@@ -18,6 +18,7 @@ from unittest import mock
 import testbed
 from test_dead_mount import guard_of
 from testbed import wait_for
+from testbed.processes import waits_for_lock
 
 ETCFS = testbed.bin_dir() / "etcfs"
 CLONE_FILES = 0x400
@@ -129,7 +130,7 @@ class MountHandover(testbed.Case):
             holder.stdout.readline()
             self.eventually(1, lambda: subprocess.run(["flock", "-n", self.file, "true"]).returncode)
             waiter = subprocess.Popen(["flock", self.file, "touch", self.file / "done"])
-            wait_for("the wait", lambda: any("->" in row and f" {waiter.pid} " in row for row in open("/proc/locks")))
+            wait_for("the wait", lambda: waits_for_lock(waiter.pid))
             self.kill_container(owner)
             self.etcfs()
             self.keeper()

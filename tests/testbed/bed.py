@@ -148,6 +148,12 @@ class Testbed(EtcdBed):
         """kill -9 of the serving process alone: the node goes on."""
         os.kill(self.serving(node), signal.SIGKILL)
 
+    def replace_serving(self, node, kill=False):
+        """Reloads the node, or kills its serving process. Waits for the end of that process."""
+        serving = self.serving(node)
+        os.kill(*((serving, signal.SIGKILL) if kill else (self.pid(node), signal.SIGUSR2)))
+        wait_for("the end of the serving process", lambda: start_time(serving) is None)
+
     def kill(self, node):
         """Kills the whole node with SIGKILL, and removes its dead mount."""
         if self.signal(node, signal.SIGKILL) is None:

@@ -28,6 +28,12 @@ def has_threads(pid):
         return False
 
 
+def waits_for_lock(pid):
+    """Whether the process waits for a lock that this host's kernel keeps."""
+    with open("/proc/locks") as locks:
+        return any("->" in line and f" {pid} " in line for line in locks)
+
+
 def record_pid(path, pid):
     path.parent.mkdir(exist_ok=True)
     path.write_text(f"{pid} {start_time(pid) or 0}\n")

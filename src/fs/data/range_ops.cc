@@ -125,6 +125,7 @@ Result<std::uint64_t> RangeOps::copy_range(const Caller& caller, const CopyRange
   }
   d_.reply_cache.record(caller, asked.to, asked.to_handle, done);
   d_.body.announce_growth(asked.to);  // by a hole
+  d_.kernel.note_copied(asked.to, asked.to_offset, done);
   return done;
 }
 

@@ -6,6 +6,7 @@ namespace etcfs::fs {
 
 Result<ReadReply> ReadOp::read(Ino ino, Handle handle, std::uint64_t offset, std::size_t size,
                                bool direct) {
+  if (direct) ETCFS_CHECK(d_.router.await_abandoned(ino));
   // Pages need the lock.
   return d_.router.run(
       {ino, direct ? Use::kRead : Use::kCached},
@@ -16,6 +17,8 @@ Result<ReadReply> ReadOp::read(Ino ino, Handle handle, std::uint64_t offset, std
 Result<ReadReply> ReadOp::read_here(Ino ino, Handle handle, std::uint64_t offset, std::size_t size,
                                     bool direct) {
   KernelCoherence::Read request(d_.kernel, ino, handle, offset, size, direct);
+  // Not earlier, because invalidations must know of the locked pages.
+  if (!direct) ETCFS_CHECK(d_.router.await_abandoned(ino));
   for (bool may_read_ahead = offset == 0 && !direct;;) {
     request.wait_for_turn();
     ETCFS_TRY(const InodeRef file, d_.runner.run(Access::kRead, [&](Attempt& a) {

@@ -36,6 +36,10 @@ Result<std::size_t> WriteOp::write(const Caller& caller, Ino ino, Handle handle,
 Result<std::size_t> WriteOp::route(const Caller& caller, Ino ino, Handle handle,
                                    KernelCoherence::Write& request, WriteRequest& w,
                                    block::Buffer* buffer) {
+  if (d_.router.has_abandoned(ino) && !w.mapped && !request.continues_append()) {
+    request.before_wait();
+    ETCFS_CHECK(d_.router.await_abandoned(ino));
+  }
   for (;;) {
     if (request.depends_on_call()) {
       ETCFS_TRY(w.append, request.ask_caller(caller.pid));

@@ -46,7 +46,7 @@ Forwarded<std::size_t> ForwardedCall::write(const Caller& caller, Handle handle,
                                             KernelCoherence::Write& request,
                                             const WriteRequest& write) {
   if (!may_send(caller)) return std::nullopt;
-  ForwardingCoherence::before_sending(request);
+  request.before_wait();  // without the lock, the pages of a buffered write must not stay
   const auto* bytes = reinterpret_cast<const char*>(write.data.data());
   const Result<Forwarder::Outcome> outcome =
       change(caller, {.kind = Kind::kWrite,

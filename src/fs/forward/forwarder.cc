@@ -88,7 +88,7 @@ Result<Forwarder::Outcome> Forwarder::change(Route* route, const Caller& caller,
   Reply reply{.verdict = Verdict::kUnknown};
   if (const auto sent = inherited_.extract(caller.request)) {
     expected = inherited_.empty() ? std::move(inherited_expected_) : inherited_expected_;
-    change = begin_change(sent.mapped(), expected);
+    change = begin_change(sent.mapped(), request.ino, expected);
     d_.reply_cache.record_forwarded(caller, change->id, written);
     d_.reply_cache.note_replayed(caller.request);
   } else {
@@ -96,7 +96,7 @@ Result<Forwarder::Outcome> Forwarder::change(Route* route, const Caller& caller,
     std::uint64_t slot = 0;
     while (busy_slots_[slot]) ++slot;
     request.id = ((d_.generation << kSerialBits) + ++serial_) * meta::kReceiptSlots + slot;
-    change = begin_change(request.id, expected);
+    change = begin_change(request.id, request.ino, expected);
     d_.reply_cache.record_forwarded(caller, request.id, written);
     reply = send_patiently(*route, request, /*is_current=*/false);
     wanted = reply.wanted;
@@ -112,10 +112,11 @@ Result<Forwarder::Outcome> Forwarder::change(Route* route, const Caller& caller,
   return outcome;
 }
 
-std::shared_ptr<Forwarder::Change> Forwarder::begin_change(std::uint64_t id,
+std::shared_ptr<Forwarder::Change> Forwarder::begin_change(std::uint64_t id, Ino ino,
                                                            Registrations::Expected expected) {
   auto change = std::make_shared<Change>(busy_slots_, id);
   used_slots_ |= busy_slots_;
+  change->ino = ino;
   change->expected = std::move(expected);
   changes_.insert(change);
   return change;
@@ -180,14 +181,17 @@ Result<Forwarder::Outcome> Forwarder::read_receipt(std::uint64_t id, Ino changed
   return Reason::kIo;
 }
 
-Result<void> Forwarder::await_abandoned() {
-  const auto settled = [this] {
-    // The kernel's request of a dying caller is answered without change().
-    if (!inherited_.empty() && rt::now() < inherited_valid_until_) return false;
-    return std::ranges::none_of(changes_, [](const std::shared_ptr<Change>& change) {
-      return !change->caller || rt::cancelled(change->caller);
-    });
-  };
+bool Forwarder::has_abandoned(Ino file) const {
+  const bool all = file == Ino{};
+  // The kernel's request of a dying caller is answered without change().
+  if (all && !inherited_.empty() && rt::now() < inherited_valid_until_) return true;
+  return std::ranges::any_of(changes_, [&](const std::shared_ptr<Change>& change) {
+    return (all || change->ino == file) && (!change->caller || rt::cancelled(change->caller));
+  });
+}
+
+Result<void> Forwarder::await_abandoned(Ino file) {
+  const auto settled = [&] { return !has_abandoned(file); };
   if (settled()) return {};
   while (!ended_.wait_until(rt::now() + kOutcomePoll, settled)) {
     const Result<void> renewed = d_.lease.wait();

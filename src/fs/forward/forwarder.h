@@ -65,8 +65,10 @@ class Forwarder {
                          Registrations::Expected& expected, Ino& wanted);
 
   // Blocks while a change whose caller has given up may still take effect. Otherwise it could land
-  // after that caller's advisory locks have gone. kTimeout on a soft mount.
-  Result<void> await_abandoned();
+  // after that caller's advisory locks have gone, or after a later read or write of its file.
+  // Ino{} stands for all files. kTimeout on a soft mount.
+  Result<void> await_abandoned(Ino file);
+  bool has_abandoned(Ino file) const;
 
   // Follows the start of a restarted process, and precedes its requests.
   void inherit(const std::vector<Effect>& effects);
@@ -86,6 +88,7 @@ class Forwarder {
 
     Slots& slots;
     const std::uint64_t id;
+    Ino ino;
     const rt::Fiber* caller = rt::Runtime::current().self();  // null once it has given up
     Registrations::Expected expected;
     std::optional<Result<Outcome>> outcome;
@@ -95,7 +98,7 @@ class Forwarder {
   // this node has had a lock of its inodes meanwhile.
   Reply send_patiently(Route& route, Request& request, bool is_current);
   bool commit_own_steps();
-  std::shared_ptr<Change> begin_change(std::uint64_t id, Registrations::Expected expected);
+  std::shared_ptr<Change> begin_change(std::uint64_t id, Ino ino, Registrations::Expected expected);
   void end_change(const std::shared_ptr<Change>& change, Result<Outcome> outcome);
   Result<Outcome> resolve(const std::shared_ptr<Change>& change, const Request& request);
   Result<void> await_lock(Ino ino, LockMode mode);

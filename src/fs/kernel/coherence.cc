@@ -84,10 +84,10 @@ void KernelCoherence::note_acl_read(InodeState& inode) {
     k_.d.kernel.invalidate_attributes(inode.ino);
 }
 
-void KernelCoherence::note_told(const Attr& attributes) { k_.permissions.note_told(attributes); }
+void KernelCoherence::note_told(const Attr& attributes) { k_.attributes.note_told(attributes); }
 
 void KernelCoherence::note_applied(const Attr& attributes) {
-  k_.permissions.note_applied(attributes);
+  k_.attributes.note_applied(attributes);
 }
 
 void KernelCoherence::asked_by(std::int32_t thread) {
@@ -123,15 +123,6 @@ void KernelCoherence::changed_despite_error(Ino file, std::uint64_t offset, std:
   k_.sizes.note_unknown(file);
   k_.d.kernel.invalidate_attributes(file);
   if (length > 0) k_.pages.invalidate_touched(file, offset, length);
-}
-
-// The pages of a writeback cannot be invalidated before its reply.
-void KernelCoherence::write_refused(Ino file, std::uint64_t offset, std::uint64_t length,
-                                    WriteFlags flags) {
-  if (flags.writeback || flags.bypasses_cache) return changed_despite_error(file);
-  const PendingIo::Scope pending(k_.pending, PendingIo::kWrite, file,
-                                 {.begin = offset, .end = offset + length});
-  k_.pages.invalidate_touched(file, offset, length);
 }
 
 void KernelCoherence::data_lost(Ino file, std::uint64_t size) {
@@ -216,7 +207,9 @@ std::optional<std::uint64_t> KernelCoherence::cached_size(Ino file) const {
 void KernelCoherence::note_opened(const InodeState& file,
                                   std::optional<std::uint64_t> size_at_arrival) {
   if (size_at_arrival != file.size()) k_.sizes.note_unknown(file.ino);
-  if (k_.d.opens.has_writers(file.ino)) k_.sizes.note_new_writer(file.ino);
+  if (k_.d.opens.has_writers(file.ino) && (k_.attributes.size_is_older_than_lock(file.ino) ||
+                                           k_.d.cache.is_changed_by_peers(file.ino.family())))
+    k_.sizes.doubt_first_write(file.ino);
 }
 
 bool KernelCoherence::has_current_size(Ino file) const { return k_.sizes.is_current(file); }
@@ -243,10 +236,9 @@ void KernelCoherence::note_closing(Ino file) {
 }
 
 void KernelCoherence::note_mappable(Ino file, bool writable) {
-  if (writable)
-    k_.holes.note_mappable(file);
-  else
-    k_.holes.forget(file);
+  if (writable) return k_.holes.note_mappable(file);
+  k_.holes.forget(file);
+  k_.buffers.forget(file);
 }
 
 void KernelCoherence::note_handle_used(Ino file, Handle handle) {
@@ -346,7 +338,7 @@ void KernelCoherence::forget(Ino ino, std::uint64_t lookups) {
   k_.retainer.on_forget(ino);
   if (k_.references.find(ino)) return;
   k_.copies.forget_unlocked_acl(ino);
-  k_.permissions.forget(ino);
+  k_.attributes.forget(ino);
 }
 
 std::optional<Ino> KernelCoherence::known_parent(Ino ino) const {
@@ -400,9 +392,9 @@ void KernelCoherence::announce_orphan(const InodeState& file, Time deadline) {
 // --- Locks
 
 void KernelCoherence::note_loaded(InodeState& inode) {
-  if (k_.copies.is_inherited(inode.ino)) k_.permissions.note_unknown(inode.ino);
+  if (k_.copies.is_inherited(inode.ino)) k_.attributes.note_unknown(inode.ino);
   k_.copies.note_loaded(inode);
-  k_.sizes.note_loaded(inode.ino);
+  k_.attributes.note_loaded(inode.ino);
   if (k_.copies.is_inherited(inode.ino)) k_.holes.note_inherited(inode.ino);
 }
 
@@ -478,6 +470,8 @@ void KernelCoherence::keep_locked(const ParkedRequest& request) {
 void KernelCoherence::inherit(const Legacy& legacy) {
   k_.stale_names.inherit(legacy.stale_names_until);
   for (const Ino ino : legacy.pages) inherit_pages(ino);
+  for (const OpenDescriptor& open : legacy.open)
+    if (may_map_writable(open.flags)) k_.buffers.note_dropped(open.ino);
 }
 
 void KernelCoherence::inherit_retained(Ino file, Handle handle) { k_.retainer.adopt(file, handle); }

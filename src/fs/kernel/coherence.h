@@ -109,6 +109,10 @@ class KernelCoherence {
   void learn_growth(const Attr& file);    // from the holder of its lock; may block
   void note_size_unknown(Ino file);
   void refresh_size(const InodeRef& file);  // under the file's lock; may block
+  // Runs a direct READ, and fails if its caller's buffer has left the page cache. May block.
+  Result<ReadReply> read_into_buffer(Ino file, std::uint64_t offset,
+                                     const std::function<Result<ReadReply>()>& read);
+  void note_copied(Ino file, std::uint64_t offset, std::uint64_t length);  // may block
   void note_handle_used(Ino file, Handle handle);
   void note_no_write_in_progress(Ino file);  // the kernel has sent FSYNC or the last RELEASE
   // These block until the pages of refused writes are gone. take_write_error() then reports the
@@ -320,6 +324,7 @@ class KernelCoherence::Write {
   // Whether the call appends. Fails if it has a flag that cannot be seen. Blocks.
   Result<bool> ask_caller(std::int32_t thread);
   std::optional<Reason> refusal_of_call() const;  // the error of its previous part
+  void before_wait();                             // for another node; blocks
   bool continues_append() const;                  // so it must not be forwarded
   // While the file is being locked. A request that an existing pin waits for uses that pin.
   InodeRef pinned_file() const;

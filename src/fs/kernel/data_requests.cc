@@ -3,8 +3,49 @@
 
 #include "fs/kernel/coherence.h"
 #include "fs/kernel/parts.h"
+#include "rt/cancel.h"
 
 namespace etcfs::fs {
+namespace {
+
+// The kernel has copied a buffered write into its cache. A last page that was not cached stays
+// locked and unreadable, and the attempt to invalidate it would only cost time.
+void invalidate_refused_write(KernelParts& k, Ino ino, std::uint64_t offset, std::uint64_t length) {
+  const InodeRef file =
+      k.d.cache.file_lock(ino) == LockMode::kExclusive ? k.d.cache.find_file(ino) : nullptr;
+  if (file && !k.copies.may_have_pages(*file, offset))
+    k.pages.invalidate_covered(ino, offset, length);
+  else
+    k.pages.invalidate_touched(ino, offset, length);
+}
+
+}  // namespace
+
+// The pages of a writeback cannot be invalidated before its reply.
+void KernelCoherence::write_refused(Ino file, std::uint64_t offset, std::uint64_t length,
+                                    WriteFlags flags) {
+  if (flags.writeback || flags.bypasses_cache) return changed_despite_error(file);
+  const PendingIo::Scope pending(k_.pending, PendingIo::kWrite, file,
+                                 {.begin = offset, .end = offset + length});
+  invalidate_refused_write(k_, file, offset, length);
+}
+
+Result<ReadReply> KernelCoherence::read_into_buffer(
+    Ino file, std::uint64_t offset, const std::function<Result<ReadReply>()>& read) {
+  const std::uint64_t drops = k_.buffers.drops();
+  Result<ReadReply> reply = read();
+  if (const RequestContext* context = RequestContext::current(); context && reply)
+    ETCFS_CHECK(k_.buffers.check(context->caller(), file, offset, drops, *reply));
+  return reply;
+}
+
+// Before Linux 5.16, the kernel keeps its old size after a copy (__fuse_copy_file_range).
+void KernelCoherence::note_copied(Ino file, std::uint64_t offset, std::uint64_t length) {
+  if (length == 0 || k_.d.kernel.orders_attributes()) return;
+  k_.pages.invalidate_touched(file, offset, length);
+  // A killed caller no longer holds the inode lock, which keeps truncates out.
+  if (!rt::cancelled()) k_.d.kernel.raise_size(file, offset + length);
+}
 
 KernelCoherence::Read::Read(KernelCoherence& kernel, Ino ino, Handle handle, std::uint64_t offset,
                             std::size_t size, bool direct)
@@ -188,6 +229,10 @@ void KernelCoherence::Write::hide_pages() {
   k_.pages.invalidate_covered(ino_, w_.offset, w_.data.size());
 }
 
+void KernelCoherence::Write::before_wait() {
+  if (buffered() && !hidden_) hide_pages();
+}
+
 // A writeback and the second part of a split append must not wait for a lock release, because the
 // release waits for a pin that waits for them.
 InodeRef KernelCoherence::Write::pinned_file() const {
@@ -254,6 +299,7 @@ Result<void> KernelCoherence::Write::complete(const InodeRef& file, std::uint64_
   }
   // With the right size, later writes need no look at their caller, which may never sleep.
   if (moved ? direct_ && stored_at > w_.offset : bypassed_ && asked_) k_.sizes.refresh(file);
+  if (asked_ && k_.sizes.is_current(ino_)) k_.attributes.note_size_checked(ino_);
   if (!w_.mapped && !k_.d.lease.valid()) {
     k_.d.lease.invalidate_again();  // local readers could see the pages during the wait
     ETCFS_CHECK(k_.d.lease.wait());
@@ -266,17 +312,10 @@ Result<std::size_t> KernelCoherence::Write::lose(const InodeRef& file, Reason ca
   return k_.refused.lose(file, w_.offset, w_.data, cause);
 }
 
-// The kernel has copied a buffered write into its cache. A last page that was not cached stays
-// locked and unreadable, and the attempt to invalidate it would only cost time.
 void KernelCoherence::Write::refuse(Reason cause) {
-  const InodeRef file = locked_file();
-  if (bypassed_) {
-    if (file) k_.split_writes.note_refused(ino_, part(), file->size(), cause);
-  } else if (file && !k_.copies.may_have_pages(*file, w_.offset)) {
-    k_.pages.invalidate_covered(ino_, w_.offset, w_.data.size());
-  } else {
-    k_.pages.invalidate_touched(ino_, w_.offset, w_.data.size());
-  }
+  if (!bypassed_) return invalidate_refused_write(k_, ino_, w_.offset, w_.data.size());
+  if (const InodeRef file = locked_file())
+    k_.split_writes.note_refused(ino_, part(), file->size(), cause);
 }
 
 KernelCoherence::Write::Write(KernelCoherence& kernel, Ino ino, const WriteRequest& request)

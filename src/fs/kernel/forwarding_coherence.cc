@@ -10,7 +10,7 @@ namespace etcfs::fs {
 
 bool ForwardingCoherence::accept_forwarded(const Attr& attributes, Time asked_at) {
   if (attributes.ino.is_directory()) return !could_reach_stale_names(attributes.ino);
-  return !k_.permissions.need_lock(attributes.ino, attributes) &&
+  return !k_.attributes.need_lock(attributes.ino, attributes) &&
          k_.sizes.refresh(attributes, asked_at);
 }
 
@@ -42,11 +42,6 @@ Entry ForwardingCoherence::reply_found(Lookup& request, const Attr& attributes) 
   if (!attributes.ino.is_directory() && !(locked && locked->size() == attributes.size))
     k_.sizes.note_told(attributes.ino, attributes.size);
   return request.finish({attributes.ino, attributes});
-}
-
-// Without the lock, the pages of a buffered write must not stay.
-void ForwardingCoherence::before_sending(Write& request) {
-  if (request.buffered() && !request.hidden_) request.hide_pages();
 }
 
 void ForwardingCoherence::after_sending(const Write& request, std::uint64_t stored_at) {

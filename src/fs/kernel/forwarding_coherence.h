@@ -24,8 +24,7 @@ class ForwardingCoherence : public KernelCoherence {
   // `size` is the kernel's, if that is known.
   void note_forwarded_open(Ino file, std::optional<std::uint64_t> size);
   void note_forwarded_size(const Attr& file);  // of an entry
-  // These replace all that follows Write::begin(). The first may block.
-  static void before_sending(Write& request);
+  // With Write::before_wait(), this replaces all that follows Write::begin().
   void after_sending(const Write& request, std::uint64_t stored_at);
   // Evicts the files from the kernel, and retains those that it uses. Blocks.
   void retain_unlocked(std::vector<Ino> files);

@@ -47,7 +47,9 @@ class KernelCache {
   // which is this one. They are answered by Filesystem::known_attributes(). Blocks until then, or
   // until the deadline; false: it may not know it.
   virtual bool teach_size(Ino ino, std::uint64_t size, Time deadline) = 0;
-  // The same for the mode and owner of any inode that the kernel has.
+  // Raises the kernel's size to this one. The caller's request holds the kernel's inode lock.
+  virtual void raise_size(Ino /*ino*/, std::uint64_t /*size*/) {}
+  // Like teach_size(), for the mode and owner of any inode that the kernel has.
   virtual void teach_permissions(Ino /*ino*/, Time /*deadline*/) {}
   // Asks the kernel to forget idle inodes (FORGETs follow), where it can. Does not block; does
   // nothing while it is still at the ones before.
@@ -76,7 +78,7 @@ class KernelCache {
   virtual bool only_checks_permissions(std::int32_t /*pid*/) const { return false; }
   // The same, if the directory is the one on which its call acts, and not one on the way there.
   virtual bool checks_target_directory(std::int32_t /*pid*/) const { return false; }
-  // The next three wait until the thread sleeps, which blocks.
+  // The next four wait until the thread sleeps, which blocks.
   // Where the call that has sent this WRITE wants its data.
   enum class Placement {
     kByDescriptor,  // as O_APPEND says; also if the thread is not visible
@@ -92,6 +94,18 @@ class KernelCache {
   };
   virtual Placement placement_of(std::int32_t /*pid*/, const SentWrite& /*write*/) {
     return Placement::kByDescriptor;
+  }
+  // The buffer of the synchronous call that has sent this direct READ. Nothing: /proc is too slow.
+  struct SentRead {
+    Ino file;
+    std::uint64_t offset = 0, size = 0;
+  };
+  struct ReadBuffer {
+    std::vector<Ino> files;    // of this mount, whose shared mappings it lies in
+    bool lacks_pages = false;  // the request's part of those mappings is no longer mapped
+  };
+  virtual std::optional<ReadBuffer> buffer_of(std::int32_t /*pid*/, const SentRead& /*read*/) {
+    return ReadBuffer{};
   }
   // Whether the kernel has sent a SETATTR after a failed direct write. Nothing: unknown.
   virtual std::optional<bool> truncates_after_write(std::int32_t /*pid*/) const { return false; }

@@ -13,12 +13,12 @@ Result<void> KernelCoherence::Getattr::admit() const {
 }
 
 bool KernelCoherence::Getattr::accepts_unlocked(const InodeState& inode) const {
-  return !k_.permissions.need_lock(ino_, inode.rec());
+  return !k_.attributes.need_lock(ino_, inode.rec());
 }
 
 Result<AttrReply> KernelCoherence::Getattr::reply(const InodeRef& inode) {
   if (inode->gone() || kept_ ||
-      (k_.sizes.is_current(ino_) && k_.permissions.are_current(ino_, inode->rec())))
+      (k_.sizes.is_current(ino_) && k_.attributes.has_permissions(ino_, inode->rec())))
     return k_.replies.getattr_reply(*inode);
   changed_ = inode;
   return Reason::kWouldBlock;
@@ -29,8 +29,8 @@ void KernelCoherence::Getattr::wait() {
   kept_ = k_.d.locks.reserve({{ino_.family()}});
   const InodeRef inode = std::exchange(changed_, nullptr);
   const bool has_size = k_.sizes.is_current(ino_) || k_.sizes.refresh(inode);
-  if (!k_.permissions.are_current(ino_, inode->rec()))
-    k_.permissions.refresh(ino_, inode->rec());
+  if (!k_.attributes.has_permissions(ino_, inode->rec()))
+    k_.attributes.refresh_permissions(ino_, inode->rec());
   else if (has_size)
     kept_.reset();
 }

@@ -74,9 +74,7 @@ void PageInvalidator::invalidate_touched(Ino ino, std::uint64_t offset, std::siz
 void PageInvalidator::invalidate_tail(const InodeState& inode) {
   if (inode.size() % kBlockBytes == 0) return;
   TaskSet tasks = d_.pending.tasks(d_.lifecycle);
-  tasks.start([this, ino = inode.ino, page = page_of(inode.size())] {
-    d_.kernel.invalidate(ino, page, kBlockBytes);
-  });
+  start_range(inode.ino, page_of(inode.size()), kBlockBytes, tasks);
   // A READ of that page may wait for a lock release that the caller's pin delays.
   tasks.wait_for(kUnlockedTimeout);
 }
@@ -115,19 +113,27 @@ void PageInvalidator::start_files(const std::vector<Ino>& inodes, const LockedPa
       continue;
     }
     const std::uint64_t end = start_gaps(ino, 0, it->second, tasks);
-    tasks.start([this, ino, end] { d_.kernel.invalidate(ino, end, 0); });
+    start_range(ino, end, 0, tasks);
   }
-  if (!whole.empty())
-    tasks.start([this, whole = std::move(whole)] { d_.kernel.invalidate_all(whole); });
+  if (whole.empty()) return;
+  tasks.start([this, whole = std::move(whole)] {
+    const PinnedBuffers::Invalidation in_progress(d_.buffers, whole);
+    d_.kernel.invalidate_all(whole);
+  });
+}
+
+void PageInvalidator::start_range(Ino ino, std::uint64_t offset, std::uint64_t length,
+                                  TaskSet& tasks) {
+  tasks.start([this, ino, offset, length] {
+    const PinnedBuffers::Invalidation in_progress(d_.buffers, {&ino, 1});
+    d_.kernel.invalidate(ino, offset, length);
+  });
 }
 
 std::uint64_t PageInvalidator::start_gaps(Ino ino, std::uint64_t first,
                                           const std::vector<LockedRange>& around, TaskSet& tasks) {
   for (const LockedRange& r : around) {
-    if (r.begin > first)
-      tasks.start([this, ino, first, length = r.begin - first] {
-        d_.kernel.invalidate(ino, first, length);
-      });
+    if (r.begin > first) start_range(ino, first, r.begin - first, tasks);
     first = std::max(first, r.end);
   }
   return first;
@@ -136,8 +142,7 @@ std::uint64_t PageInvalidator::start_gaps(Ino ino, std::uint64_t first,
 void PageInvalidator::start_possibly_locked(Ino ino, const std::vector<LockedRange>& ranges,
                                             TaskSet& tasks) {
   for (const LockedRange& r : ranges)
-    if (r.perhaps)
-      tasks.start([this, ino, r] { d_.kernel.invalidate(ino, r.begin, r.end - r.begin); });
+    if (r.perhaps) start_range(ino, r.begin, r.end - r.begin, tasks);
 }
 
 bool PageInvalidator::wait_unless(TaskSet& tasks, const std::function<bool()>& changed) {
@@ -165,7 +170,7 @@ void PageInvalidator::invalidate_range(Ino ino, std::uint64_t first, std::uint64
     const std::vector<LockedRange> around = locked();
     TaskSet tasks = d_.pending.tasks(d_.lifecycle), perhaps = d_.pending.tasks(d_.lifecycle);
     const std::uint64_t at = start_gaps(ino, first, around, tasks);
-    if (at < last) tasks.start([this, ino, at, last] { d_.kernel.invalidate(ino, at, last - at); });
+    if (at < last) start_range(ino, at, last - at, tasks);
     start_possibly_locked(ino, around, perhaps);
     perhaps.wait_for(kUnlockedTimeout);
     // A new READ may have locked a page first, and may wait for the caller.

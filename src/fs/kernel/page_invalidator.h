@@ -16,6 +16,7 @@
 #include "fs/cache/metadata_cache.h"
 #include "fs/kernel/kernel_cache.h"
 #include "fs/kernel/pending_io.h"
+#include "fs/kernel/pinned_buffers.h"
 #include "fs/lifecycle/lease_monitor.h"
 #include "fs/lifecycle/lifecycle.h"
 
@@ -29,6 +30,7 @@ class PageInvalidator {
     const LeaseMonitor& lease;
     MetadataCache& cache;
     PendingIo& pending;
+    PinnedBuffers& buffers;
   };
   explicit PageInvalidator(const Deps& deps) : d_(deps) {}
 
@@ -58,6 +60,7 @@ class PageInvalidator {
   static void disjoin(std::vector<LockedRange>& ranges);
   // The ranges of each file are sorted and disjoint.
   LockedPages locked_pages(const std::vector<Ino>& inodes) const;
+  void start_range(Ino ino, std::uint64_t offset, std::uint64_t length, TaskSet& tasks);
   void start_files(const std::vector<Ino>& inodes, const LockedPages& locked, TaskSet& tasks);
   // Covers the gaps from `first` to the last range, and returns the end of that range.
   std::uint64_t start_gaps(Ino ino, std::uint64_t first, const std::vector<LockedRange>& around,

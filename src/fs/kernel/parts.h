@@ -6,7 +6,7 @@
 
 #include "fs/kernel/cached_replies.h"
 #include "fs/kernel/inherited_copies.h"
-#include "fs/kernel/kernel_permissions.h"
+#include "fs/kernel/kernel_attributes.h"
 #include "fs/kernel/mapped_holes.h"
 #include "fs/kernel/refused_pages.h"
 #include "fs/kernel/release_gate.h"
@@ -42,14 +42,15 @@ struct KernelParts {
 
   const Deps d;
   KernelReferences references;
-  KernelPermissions permissions{d.kernel, d.opens};
+  KernelAttributes attributes{d.kernel, d.opens};
   InodeRetainer retainer;
   FoundNames found_names;
   SecondWalks second_walks;
   StaleNames stale_names{d.memory};
   UnconfirmedReplies unconfirmed;
   PendingIo pending;
-  PageInvalidator pages{{d.kernel, d.lifecycle, d.lease, d.cache, pending}};
+  PinnedBuffers buffers{d.kernel, d.opens};
+  PageInvalidator pages{{d.kernel, d.lifecycle, d.lease, d.cache, pending, buffers}};
   SizeRefresher sizes{{d.kernel, d.cache, d.opens}};
   KernelCopies copies{{d.kernel, d.memory, d.lifecycle, d.lease, d.cache, pending, pages, sizes}};
   CachedReplies cached{

@@ -16,22 +16,6 @@ void SizeRefresher::doubt(Ino ino, std::uint64_t size) {
   if (d_.opens.open_by_user(ino)) lowest_.insert_or_assign(ino, std::min(lowest(ino), size));
 }
 
-void SizeRefresher::note_loaded(Ino ino) {
-  const Time now = rt::now();
-  if (now >= next_cleanup_) {
-    std::erase_if(loaded_at_, [now](const auto& load) { return load.second + kLongestOpen < now; });
-    next_cleanup_ = now + kLongestOpen;
-  }
-  if (!ino.is_directory()) loaded_at_[ino.family()] = now;
-}
-
-void SizeRefresher::note_new_writer(Ino ino) {
-  const auto load = loaded_at_.find(ino.family());
-  if ((load != loaded_at_.end() && rt::now() <= load->second + kLongestOpen) ||
-      d_.cache.is_changed_by_peers(ino.family()))
-    doubt(ino, 0);
-}
-
 void SizeRefresher::note_write(Ino ino, std::uint64_t end) {
   if (is_current(ino))
     lowest_.erase(ino);

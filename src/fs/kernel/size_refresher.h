@@ -56,10 +56,7 @@ class SizeRefresher {
   bool may_be_stale(Ino ino) const { return lowest(ino) != kNoStaleSize; }
   bool may_have_been(Ino ino, std::uint64_t stale_size) const { return stale_size >= lowest(ino); }
   void note_write(Ino ino, std::uint64_t end);  // it has succeeded; `end` is by the kernel's offset
-  // The kernel's size comes from the open's lookup. Another node may have changed the file since,
-  // if its lock has just arrived or its family is served.
-  void note_loaded(Ino ino);
-  void note_new_writer(Ino ino);
+  void doubt_first_write(Ino ino) { doubt(ino, 0); }  // of a new descriptor
   void note_closed(Ino ino) { lowest_.erase(ino); }
 
  private:
@@ -69,14 +66,12 @@ class SizeRefresher {
   std::uint64_t lowest(Ino ino) const;
   void doubt(Ino ino, std::uint64_t size);  // precedes each change of a KernelSize
 
-  static constexpr Nanos kTimeout = 50ms, kRetryDelay = 500ms, kLongestOpen = 1s;
+  static constexpr Nanos kTimeout = 50ms, kRetryDelay = 500ms;
 
   const Deps d_;
   rt::Condition refreshed_;
   std::map<Ino, Attr> taught_;
   std::map<Ino, std::uint64_t> lowest_;  // of open files
-  std::map<Family, Time> loaded_at_;     // within kLongestOpen, or twice that
-  Time next_cleanup_{};
 };
 
 }  // namespace etcfs::fs

@@ -72,7 +72,8 @@ class Router {
     return d_.calls.registrations.told_size(file);
   }
   // See Forwarder::await_abandoned().
-  Result<void> await_abandoned() { return d_.calls.forwarder.await_abandoned(); }
+  Result<void> await_abandoned(Ino file = {}) { return d_.calls.forwarder.await_abandoned(file); }
+  bool has_abandoned(Ino file) const { return d_.calls.forwarder.has_abandoned(file); }
   void note_last_writer_closed(Ino file) { d_.closed_files.add(file); }
 
  private:

@@ -11,11 +11,11 @@
 #include <csignal>
 #include <filesystem>
 #include <fstream>
-#include <sstream>
 #include <vector>
 
 #include "fuse/holders/lineage_reader.h"
 #include "fuse/procfs/kernel_locks.h"
+#include "fuse/procfs/mappings.h"
 #include "fuse/protocol.h"
 #include "input/mounts.h"
 
@@ -68,11 +68,10 @@ fs::FlockTable directory_flocks(const KernelLockTable& locks, const LockProxies:
   fs::FlockTable table{.host_locks = locks.lines};
   for (const KernelLock& lock : locks.on_device) {
     const Ino ino = to_ino(lock.ino.v);
-    if (lock.kind != KernelLock::Kind::kFlock || !ino.is_directory() || lock.pid == ::getpid())
-      continue;
-    if (const auto proxy = proxies.find(ino);
-        proxy != proxies.end() && proxy->second.taker == lock.pid && !lock.waits)
-      continue;
+    const auto proxy = proxies.find(ino);  // an earlier serving process may have taken it
+    const bool own = lock.pid == ::getpid() ||
+                     (proxy != proxies.end() && proxy->second.taker == lock.pid && !lock.waits);
+    if (lock.kind != KernelLock::Kind::kFlock || !ino.is_directory() || own) continue;
     fs::LocalFlock& local = table.directories[ino];
     fs::FlockMode& mode = lock.waits ? local.wanted : local.held;
     mode = std::max(mode, lock.exclusive ? fs::FlockMode::kExclusive : fs::FlockMode::kShared);
@@ -80,32 +79,14 @@ fs::FlockTable directory_flocks(const KernelLockTable& locks, const LockProxies:
   return table;
 }
 
-struct AddressRange {
-  std::uint64_t begin = 0, end = 0;
-};
-
-// A line is "7f00-7f01 rw-s 00000000 00:2f 5678 /path", with a hexadecimal device.
-std::vector<AddressRange> writable_mappings(const std::string& device, std::int32_t process,
-                                            Ino file) {
-  std::vector<AddressRange> ranges;
-  std::ifstream maps(fmt::format("/proc/{}/maps", process));
-  for (std::string line; std::getline(maps, line);) {
-    if (line.find(" rw-s ") == std::string::npos) continue;
-    std::istringstream fields(line);
-    AddressRange range;
-    std::string access, offset;
-    unsigned major = 0, minor = 0;
-    char separator = 0;
-    Ino ino;
-    fields >> std::hex >> range.begin >> separator >> range.end >> access >> offset >> major >>
-        separator >> minor >> std::dec >> ino.v;
-    if (ino == file && input::device_name(major, minor) == device) ranges.push_back(range);
-  }
-  return ranges;
+std::vector<SharedMapping> mappings_of(const std::string& device, std::int32_t process, Ino file) {
+  std::vector<SharedMapping> mappings = writable_mappings(device, process);
+  std::erase_if(mappings, [file](const SharedMapping& mapping) { return mapping.file != file; });
+  return mappings;
 }
 
 // The file `syscall` has the number of the call, and then its hexadecimal arguments.
-void signal_futex_waiters(std::int32_t process, const std::vector<AddressRange>& ranges) {
+void signal_futex_waiters(std::int32_t process, const std::vector<SharedMapping>& ranges) {
   std::error_code error;
   for (std::filesystem::directory_iterator thread(fmt::format("/proc/{}/task", process), error),
        end;
@@ -113,7 +94,7 @@ void signal_futex_waiters(std::int32_t process, const std::vector<AddressRange>&
     long call = 0;
     std::uint64_t address = 0;
     std::ifstream(thread->path() / "syscall") >> call >> std::hex >> address;
-    for (const AddressRange& range : ranges)
+    for (const SharedMapping& range : ranges)
       if (call == SYS_futex && range.begin <= address && address < range.end)
         ::syscall(SYS_tgkill, process, std::stoi(thread->path().filename()), SIGBUS);
   }
@@ -153,13 +134,13 @@ std::optional<fs::OpenDirectories> HostLocks::read_directories(std::int32_t thre
 
 bool HostLocks::maps_writable(std::int32_t process, Ino file) {
   return readers_.call(kProcTimeout, [device = mount_.device, process, file] {
-    return !writable_mappings(device, process, file).empty();
+    return !mappings_of(device, process, file).empty();
   });
 }
 
 void HostLocks::end_futex_waits(std::int32_t process, Ino file) {
   readers_.submit([device = mount_.device, process, file](ProcThreads::Mailbox&) {
-    signal_futex_waiters(process, writable_mappings(device, process, file));
+    signal_futex_waiters(process, mappings_of(device, process, file));
   });
 }
 

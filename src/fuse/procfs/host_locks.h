@@ -17,6 +17,7 @@ class HostLocks final : public fs::HostLocks {
 
   void set_mount(OwnMount mount) { mount_ = std::move(mount); }  // until then it finds nothing
   void keep_proxies_in(int store) { proxies_.keep_in(store); }
+  void drop_proxies() { proxies_.drop_all(); }
 
   std::int32_t process_of(std::int32_t thread) override;
   std::optional<fs::FlockTable> read_flocks() override;
@@ -25,7 +26,6 @@ class HostLocks final : public fs::HostLocks {
   void end_futex_waits(std::int32_t process, Ino file) override;
   Result<void> set_proxy(Ino directory, fs::FlockMode mode) override;
   std::map<Ino, fs::FlockMode> proxies() const override;
-  void drop_proxies() override { proxies_.drop_all(); }
 
  private:
   OwnMount mount_;

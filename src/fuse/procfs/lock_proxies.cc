@@ -41,9 +41,10 @@ class LockProxies::Holder : public std::enable_shared_from_this<Holder> {
       thread.submit([self = shared_from_this()](ProcThreads::Mailbox& box) { self->run(box); });
   }
 
+  void set_store(int store) { store_ = store; }  // before the first order
+
   // The other members belong to the thread.
-  All load(int store) {
-    store_ = store;
+  All load() {
     All loaded;
     while (auto message =
                os::receive_descriptors(store_, kMaxProxyLine * os::kMaxDescriptorsPerMessage)) {
@@ -138,9 +139,11 @@ LockProxies::~LockProxies() { drop_all(); }
 void LockProxies::keep_in(int store) {
   if (store < 0) return;
   thread_.keep(store);
+  holder_->set_store(store);
+  if (::recv(store, nullptr, 0, MSG_PEEK | MSG_DONTWAIT) < 0) return;
   const auto loaded = std::make_shared<rt::Future<All>>();
-  holder_->submit(thread_, [store, loaded](Holder& holder) {
-    return [loaded, all = holder.load(store)] { loaded->set(all); };
+  holder_->submit(thread_, [loaded](Holder& holder) {
+    return [loaded, all = holder.load()] { loaded->set(all); };
   });
   all_ = loaded->get();
 }

@@ -89,6 +89,13 @@ def repeat(outcome, size, step):
         outcome.count += count
 
 
+def read_until_not_interrupted(*arguments):
+    """A direct read fails with EINTR if its buffer is a mapped page that has left the cache meanwhile."""
+    while True:
+        with contextlib.suppress(InterruptedError):
+            return syscalls.plain(False, *arguments)
+
+
 @contextlib.contextmanager
 def pipe():
     ends = os.pipe()
@@ -381,8 +388,8 @@ class Agent:
             "sendfile": lambda done, left: os.sendfile(fd, source, start + done, left),
             "from-map": lambda done, left: syscalls.plain(
                 True, fd, self._mapping(call.node, call.source).address + start + done, left, call.at + done),
-            "into-map": lambda done, left: syscalls.plain(
-                False, source, self._mapping(call.node, call.fd).address + call.at + done, left, start + done),
+            "into-map": lambda done, left: read_until_not_interrupted(
+                source, self._mapping(call.node, call.fd).address + call.at + done, left, start + done),
         }[call.via])
 
     def _truncate(self, call, fd, _):

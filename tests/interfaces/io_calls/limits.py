@@ -33,6 +33,3 @@ READ_ONLY_STORE = Limit(
 LOAD_WHEN_FULL = Limit(
     "fuse_page_mkwrite", "without room, a load from a hole can raise SIGBUS on a node that could also store there",
     lambda step: step.loads and step.node_can_store and bool(step.refusals & {"EDQUOT", "ENOSPC"}))
-PINNED_MAPPING = Limit(
-    "invalidate_inode_pages2_range", "a direct read into a mapping is lost if the page is invalidated meanwhile",
-    lambda step: step.call.title() == "copy/into-map" and bool(step.source_flags & {"rw", "direct"}))

@@ -39,7 +39,6 @@ class Step:
     size_is_stale: bool  # The other node has resized the file since this one last asked for the size.
     node_can_store: bool
     refusals: set
-    source_flags: set
 
     @property
     def appends(self):
@@ -182,15 +181,14 @@ class Run:
         step = Step(call, number, self._flags.get((call.node, call.fd), set()), size, position,
                     any((call.node, fd[0]) in self._stale for fd in (call.fd, call.source) if fd),
                     any(node == call.node and "rw" in flags for (node, _), flags in self._flags.items()),
-                    self._site.errors(), self._flags.get((call.node, call.source), set()))
+                    self._site.errors())
         if step.stores:  # POSIX leaves open what becomes of a store beyond the end.
             step.call = call.but(size=max(0, min(call.size, size - at)))
         return step
 
     def _perform(self, step):
         call = step.call
-        if any(self._limited(limit, step)
-               for limit in (limits.QUEUED_APPEND_FLAGS, limits.STALE_SIZE_LIMIT, limits.PINNED_MAPPING)):
+        if any(self._limited(limit, step) for limit in (limits.QUEUED_APPEND_FLAGS, limits.STALE_SIZE_LIMIT)):
             return
         if call.verb in CHANGES:
             self._change(step)
@@ -276,8 +274,9 @@ class Run:
         expect_bytes("wrong bytes", step.range[0], got.data, wanted.data)
         if got.position != wanted.position:
             # On ext4 too, io_uring can leave the position alone with O_DIRECT, or after a transfer that fails in part.
-            is_unknown = got.error == "SIGKILL" or (
-                call.via == "uring" and ("direct" in step.flags or (is_short and excuses)))
+            # In Linux 5.10, it moves the position of a refused append to the end (kiocb_done).
+            is_unknown = got.error == "SIGKILL" or (call.via == "uring" and (
+                "direct" in step.flags or (is_short and excuses) or (got.error and step.appends)))
             if not (is_unknown or self._limited(limits.APPEND_POSITION, step)
                     or (got.position == step.position and self._limited(limits.URING_POSITION, step))):
                 expect("wrong file position", got.position, wanted.position)

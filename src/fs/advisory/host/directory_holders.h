@@ -27,13 +27,23 @@ class DirectoryHolders {
   };
   static constexpr std::int32_t kLister = -1, kUnknown = 0;
 
-  // `opener` is a process, or one of the two constants. A known handle stays as it is.
-  void on_open(Ino directory, Handle handle, std::int32_t opener, Time at) {
-    opened_[directory].try_emplace(handle, Opened{opener, at});
+  // `opener` is a process, or one of the two constants. False: the handle is known, and stays as it
+  // is. All opens of a snapshot's directory have the same handle.
+  bool on_open(Ino directory, Handle handle, std::int32_t opener, Time at) {
+    return opened_[directory].try_emplace(handle, Opened{opener, at}).second;
   }
-  void on_close(Ino directory, Handle handle) {
-    opened_[directory].erase(handle);
-    if (opened_[directory].empty()) opened_.erase(directory);
+  // False if the handle is unknown.
+  bool on_close(Ino directory, Handle handle) {
+    const auto found = opened_.find(directory);
+    if (found == opened_.end() || found->second.erase(handle) == 0) return false;
+    if (found->second.empty()) opened_.erase(found);
+    return true;
+  }
+  template <class IsClosed>
+  void forget_closed(IsClosed is_closed) {  // between two epochs
+    for (auto& [directory, handles] : opened_)
+      std::erase_if(handles, [&](const auto& handle) { return is_closed(handle.first); });
+    std::erase_if(opened_, [](const auto& directory) { return directory.second.empty(); });
   }
   std::vector<Handle> handles_of(Ino directory) const {
     std::vector<Handle> handles;

@@ -27,11 +27,12 @@ void DirectoryLocks::start() {
   for (const auto& [ino, mode] : d_.host->proxies()) directories_[ino].proxy = mode;
   for (const auto& [ino, lock] : holders_.locks())
     if (standing(ino).earlier >= lock.mode) directories_[ino].kept = lock.mode;
-  for (const auto& [handle, file] : d_.opens.handles()) {
-    if (file.directory) handles_[handle] = file.ino;
+  holders_.forget_closed([this](Handle handle) { return !d_.opens.file(handle); });
+  for (const auto& [handle, file] : d_.opens.handles())
     if (file.directory && file.outdated) unproven_.insert(file.ino);
-  }
-  for (const auto& [handle, ino] : handles_) {
+  for (const auto& [handle, file] : d_.opens.handles()) {
+    if (!file.directory) continue;
+    const Ino ino = file.ino;
     holders_.on_open(ino, handle, DirectoryHolders::kUnknown, Time{});
     sampler_.note_opened(handle);
     const FlockStanding list = standing(ino);
@@ -126,10 +127,8 @@ Result<OpenReply> DirectoryLocks::open(Ino ino, std::int32_t opener,
        standing(ino).awaited != kNoFlock))
     await_reconciled(ino, rt::now() + kReconcilePatience);
   const Result<OpenReply> reply = open();
-  if (reply) {
-    handles_[reply->handle] = ino;
+  if (reply && holders_.on_open(ino, reply->handle, opener, rt::now())) {
     sampler_.note_opened(reply->handle);
-    holders_.on_open(ino, reply->handle, opener, rt::now());
     if (const auto found = directories_.find(ino); found != directories_.end())
       holders_.note_locked(d_.processes, ino, found->second.local.held);
   } else {
@@ -138,12 +137,10 @@ Result<OpenReply> DirectoryLocks::open(Ino ino, std::int32_t opener,
   return reply;
 }
 
-void DirectoryLocks::on_close(Handle handle) {
-  const auto closed = handles_.extract(handle);
-  if (!closed) return;
+void DirectoryLocks::on_close(Ino ino, Handle handle) {
+  if (!holders_.on_close(ino, handle)) return;
   sampler_.note_closed(handle);
-  holders_.on_close(closed.mapped(), handle);
-  count_close(closed.mapped());
+  count_close(ino);
 }
 
 void DirectoryLocks::count_open(Ino ino) {

@@ -57,7 +57,7 @@ class DirectoryLocks {
   // Blocks.
   Result<OpenReply> open(Ino ino, std::int32_t opener,
                          const std::function<Result<OpenReply>()>& open);
-  void on_close(Handle handle);
+  void on_close(Ino ino, Handle handle);
 
   bool concern_others() const;  // false: no other node needs to know of local locks
   std::size_t open_count() const { return open_.size(); }
@@ -113,7 +113,6 @@ class DirectoryLocks {
   const Deps d_;
   FlockSampler sampler_{d_.lifecycle, d_.host, [this] { return needs_samples(); },
                         [this](const FlockTable& table, Time began) { on_sample(table, began); }};
-  std::map<Handle, Ino> handles_;
   std::map<Ino, unsigned> open_;          // handles, and opens in progress
   std::map<Ino, Directory> directories_;  // only those with a lock here or a proxy
   std::set<Ino> uncovered_, exposed_;

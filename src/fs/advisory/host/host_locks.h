@@ -61,9 +61,8 @@ class HostLocks {
   // Sets the daemon's own flock on a directory that a program has open. Blocks for a bounded time.
   // kWouldBlock: a program has a conflicting lock. After any error the daemon has no lock there.
   virtual Result<void> set_proxy(Ino directory, FlockMode mode) = 0;
-  // These do not block. Proxies outlast an epoch and the serving process.
+  // Does not block. Proxies outlast an epoch and the serving process.
   virtual std::map<Ino, FlockMode> proxies() const = 0;
-  virtual void drop_proxies() = 0;
 };
 
 }  // namespace etcfs::fs
