@@ -2,7 +2,6 @@
 """Calls that the kernel splits, or for which it sends a request of its own or none."""
 
 import concurrent.futures
-import concurrent.futures
 import contextlib
 import ctypes
 import itertools
@@ -10,7 +9,6 @@ import mmap
 import os
 import pathlib
 import resource
-import signal
 import signal
 import struct
 import subprocess
