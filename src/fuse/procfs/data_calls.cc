@@ -70,7 +70,8 @@ bool is_within_cached_size(std::int32_t tid, int descriptor, std::uint64_t end) 
          end <= cached.stx_size;
 }
 
-// True only if the vectored call fits into one request, and has other bytes.
+// True only if the vectored call fits into one request, and has other bytes. RLIMIT_FSIZE can
+// shorten that request.
 bool writes_other_bytes(std::int32_t tid, const SystemCall& call,
                         const std::vector<std::byte>& sent) {
   constexpr std::size_t kMaxPieces = 64, kMaxBytes = 512 * kKiB;  // 256 pages at most
@@ -80,7 +81,7 @@ bool writes_other_bytes(std::int32_t tid, const SystemCall& call,
   for (const iovec& piece : pieces) total += std::min(piece.iov_len, kMaxBytes + 1);
   if (pieces.empty() || total > kMaxBytes) return false;
   std::vector<std::byte> bytes(total);
-  return read_memory(tid, bytes, pieces) && bytes != sent;
+  return read_memory(tid, bytes, pieces) && std::ranges::mismatch(sent, bytes).in1 != sent.end();
 }
 
 // A descriptor's position changes only at the end of the call.
