@@ -219,8 +219,10 @@ class Run:
         finally:
             sightings = watcher.stop_watching() if watcher else []
         self.last_change = call.title() + (f" with {got.error}" if got.error else "")
-        if got.count and self._limited(limits.READ_ONLY_STORE, step):
-            expect_error(self._agents[call.node].perform(call.but(verb="flush", via="msync"), 0).error, "EROFS")
+        # A direct read makes its buffer's pages dirty, even if it finds no bytes.
+        if (got.count or call.via == "into-map") and self._limited(limits.READ_ONLY_STORE, step):
+            error = self._agents[call.node].perform(call.but(verb="flush", via="msync"), 0).error
+            expect_error(error, "EROFS" if got.count or error else "")
             self.close(lambda node, _: node == call.node)  # Each descriptor reports the loss.
             return
         if "EROFS" in step.refusals and (got.count or not (got.error or call.verb in ("write", "copy"))):
