@@ -154,7 +154,10 @@ Result<OpenReply> Filesystem::open(const Caller& caller, Ino ino, int open_flags
   if (!(open_flags & kOpenByDaemon)) impl_->coherence.before_open(ino, open_flags);
   const auto open = [&] { return tree_of(ino).open(caller, ino, open_flags & ~kOpenByDaemon); };
   // A snapshot may wait for the daemon's open, and the guard for that snapshot.
-  return open_flags & kOpenByDaemon ? open() : volumes_->open_guard.admit(ino, open);
+  if (open_flags & kOpenByDaemon) return open();
+  const Result<OpenReply> reply = volumes_->open_guard.admit(ino, open);
+  if (reply) impl_->coherence.after_open(ino, open_flags);
+  return reply;
 }
 
 Result<ReadReply> Filesystem::read(Ino ino, Handle handle, std::uint64_t offset, std::size_t size,

@@ -171,6 +171,11 @@ void KernelCoherence::before_open(Ino file, int open_flags) {
   }
 }
 
+// The program could otherwise store into cached holes for which there is no room.
+void KernelCoherence::after_open(Ino file, int open_flags) {
+  if (may_map_writable(open_flags)) k_.holes.await_room(file);
+}
+
 // A descriptor that can be mapped writable needs the exclusive lock if the kernel has pages, since
 // a store to one needs no request. The lock also shows whether another node has the file open.
 LockMode KernelCoherence::lock_to_open(Ino file, int open_flags) const {

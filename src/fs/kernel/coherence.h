@@ -99,6 +99,7 @@ class KernelCoherence {
   void before_open(Ino file, int open_flags);             // by a program; may block
   LockMode lock_to_open(Ino file, int open_flags) const;  // valid until the caller blocks
   bool must_bypass_cache(Ino file, int open_flags) const;
+  void after_open(Ino file, int open_flags);    // by a program; may block
   void note_closing(Ino file);                  // a program's descriptor, which is still listed
   void note_mappable(Ino file, bool writable);  // at the first O_RDWR open and the last such close
   // An OPEN that waits can outdate the size that the kernel has just been told. note_opened() takes

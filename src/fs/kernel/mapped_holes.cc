@@ -80,6 +80,7 @@ void MappedHoles::refill(const InodeRef& file) {
       if (!may_reserve || !reserve_pinned(current, 0) || d_.io.holes().is_short(ino)) evict(ino);
     }
     refilling_.erase(ino);
+    evicted_.notify_all();
   });
 }
 
@@ -122,6 +123,11 @@ void MappedHoles::note_inherited(Ino file) {
   d_.lifecycle.spawn([this, file] {
     if (d_.opens.may_be_mapped_writable(file)) note_mappable(file);
   });
+}
+
+void MappedHoles::await_room(Ino file) {
+  evicted_.wait_until(rt::now() + kEvictionTimeout,
+                      [&] { return !refilling_.contains(file) || !is_running(); });
 }
 
 bool MappedHoles::are_cached(Ino file) const { return d_.io.holes().are_cached(file); }

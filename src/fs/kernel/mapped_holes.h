@@ -43,6 +43,7 @@ class MappedHoles {
   // The kernel may have holes that were read without a reservation.
   void note_mappable(Ino file);
   void note_inherited(Ino file);
+  void await_room(Ino file);  // blocks until those holes have room, or are gone
 
   bool are_cached(Ino file) const;
   bool evict(Ino file);   // true if that may have made room; blocks

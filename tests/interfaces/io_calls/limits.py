@@ -33,3 +33,7 @@ READ_ONLY_STORE = Limit(
 LOAD_WHEN_FULL = Limit(
     "fuse_page_mkwrite", "without room, a load from a hole can raise SIGBUS on a node that could also store there",
     lambda step: step.loads and step.node_can_store and bool(step.refusals & {"EDQUOT", "ENOSPC"}))
+STORE_OVER_SNAPSHOT = Limit(
+    "fuse_page_mkwrite", "on a full device, large stores over a snapshot's blocks fail only at their writeback",
+    lambda step: step.stores and "ENOSPC" in step.refusals and step.overwrites_snapshot
+    and step.call.size > 128 * 1024)

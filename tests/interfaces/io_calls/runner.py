@@ -39,6 +39,7 @@ class Step:
     size_is_stale: bool  # The other node has resized the file since this one last asked for the size.
     node_can_store: bool
     refusals: set
+    overwrites_snapshot: bool = False  # Its range has data, which a snapshot may keep.
 
     @property
     def appends(self):
@@ -184,11 +185,13 @@ class Run:
                     self._site.errors())
         if step.stores:  # POSIX leaves open what becomes of a store beyond the end.
             step.call = call.but(size=max(0, min(call.size, size - at)))
+            step.overwrites_snapshot = self._site.has_snapshots() and self._ext4.has_data(call.file, *step.range)
         return step
 
     def _perform(self, step):
         call = step.call
-        if any(self._limited(limit, step) for limit in (limits.QUEUED_APPEND_FLAGS, limits.STALE_SIZE_LIMIT)):
+        if any(self._limited(limit, step)
+               for limit in (limits.QUEUED_APPEND_FLAGS, limits.STALE_SIZE_LIMIT, limits.STORE_OVER_SNAPSHOT)):
             return
         if call.verb in CHANGES:
             self._change(step)

@@ -56,6 +56,9 @@ class Site:
             self._ctl("snapshot", "create", self._volume, name)
             self._snapshots.append(name)
 
+    def has_snapshots(self):
+        return bool(self._snapshots)
+
     def refuse(self, condition, room):
         if condition == "full":
             self.agents["a"].fill(f"{self._roots['a']}/filler", room)
