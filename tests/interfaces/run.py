@@ -34,8 +34,8 @@ def feature_set(text):
 
 def scripts_to_replay(text):
     try:
-        lines = pathlib.Path(text[1:]).read_text().splitlines() if text.startswith("@") else [text]
-        return [script.parse(line) for line in lines if line and not line.startswith("#")] or [script.parse("")]
+        scripts = script.parse_file(pathlib.Path(text[1:])) if text.startswith("@") else []
+        return scripts or [script.parse("" if text.startswith("@") else text)]
     except (OSError, ValueError) as error:
         raise argparse.ArgumentTypeError(error) from None
 

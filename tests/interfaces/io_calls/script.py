@@ -141,3 +141,7 @@ def parse(text):
         except ValueError:
             raise ValueError(f"'{part}' is not a valid call") from None
     return Script(place, place != head, tuple(calls))
+
+
+def parse_file(path):
+    return [parse(line) for line in path.read_text().splitlines() if line and not line.startswith("#")]

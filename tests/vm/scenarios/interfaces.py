@@ -15,6 +15,7 @@ from io_calls.site import Site
 from rig.host import say
 from testbed.workers import new_seed, rounds
 
+REGRESSIONS = Path(__file__).resolve().parents[2] / "interfaces/regressions.txt"
 SCRIPTS = 300
 SHRINK_S = 60
 
@@ -45,7 +46,8 @@ def compare_with_ext4(cluster):
     with cluster.a.process() as a, cluster.b.process() as b, cluster.a.process() as ext4:
         site = Site({"a": GuestAgent(a), "b": GuestAgent(b), "ext4": GuestAgent(ext4, is_reference=True)},
                     {"a": MOUNT, "b": MOUNT, "ext4": "/var/tmp/reference"}, "etcfsctl")
-        seed, features = new_seed(), set(FEATURES) - site.missing_features()
-        scripts = (draw(seed, number, features) for number in range(rounds(SCRIPTS)))
+        seed, missing = new_seed(), site.missing_features()
+        known = [each for each in script.parse_file(REGRESSIONS) if not any(word in str(each) for word in missing)]
+        scripts = known + [draw(seed, number, set(FEATURES) - missing) for number in range(rounds(SCRIPTS))]
         failed = search(functools.partial(run_script, site), scripts, math.inf, SHRINK_S, say)
     expect(failed, 0, f"failed scripts of seed {seed}")
