@@ -524,19 +524,24 @@ TEST(Forwarding, TheSendersRightsApply) {
   });
 }
 
+// `killed` has a value until the write's handler has ended.
+void kill_during_append(Served& s, std::optional<rt::CancelScope>& killed, Nanos after) {
+  s.sender->spawn([&s, &killed] {
+    killed.emplace();
+    const std::string line = "line\n";
+    (void)s.sender->fs().write({}, s.log.ino, s.log.handle, 0, std::as_bytes(std::span(line)),
+                               {.append = true});
+    killed.reset();
+  });
+  rt::sleep_for(after);
+  killed->cancel();
+}
+
 TEST(Forwarding, ACloseWaitsForTheWriteOfAKilledProcess) {
   with_service([](Served& s) {
     s.server->freeze(1s);
     std::optional<rt::CancelScope> killed;
-    s.sender->spawn([&] {
-      killed.emplace();
-      const std::string line = "line\n";
-      (void)s.sender->fs().write({}, s.log.ino, s.log.handle, 0, std::as_bytes(std::span(line)),
-                                 {.append = true});
-      killed.reset();
-    });
-    rt::sleep_for(100ms);
-    killed->cancel();
+    kill_during_append(s, killed, 100ms);
     const Time begin = rt::now();
     s.sender->close(s.log);
     EXPECT_GE(rt::now() - begin, 900ms);
@@ -551,15 +556,7 @@ TEST(Forwarding, AWriteFollowsThatOfAKilledProcess) {
     };
     block(true);
     std::optional<rt::CancelScope> killed;
-    s.sender->spawn([&] {
-      killed.emplace();
-      const std::string line = "line\n";
-      (void)s.sender->fs().write({}, s.log.ino, s.log.handle, 0, std::as_bytes(std::span(line)),
-                                 {.append = true});
-      killed.reset();
-    });
-    rt::sleep_for(10ms);
-    killed->cancel();
+    kill_during_append(s, killed, 10ms);
     block(false);
     EXPECT_EQ(s.append("later\n"), 0);
     EXPECT_FALSE(killed);
